@@ -2,12 +2,14 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
@@ -64,6 +66,9 @@ objects as files.`,
 			if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
 				do = "did you mean " + strings.Join(near, " or ") + "?"
 			}
+			if hint := commandHints[args[0]]; hint != "" {
+				do = "did you mean `shardwell " + hint + "`?"
+			}
 			return usagef("unknown command %q: %s", args[0], do)
 		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -76,6 +81,11 @@ objects as files.`,
 	root.SetOut(s.out)
 	root.SetErr(s.err)
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
+		if unknown, ok := errors.AsType[*pflag.NotExistError](err); ok {
+			if near := suggestFlag(cmd.Flags(), unknown.GetSpecifiedName()); near != "" {
+				return usagef("%v: did you mean --%s?", err, near)
+			}
+		}
 		return usagef("%v: see `%s --help`", flagError(err), cmd.CommandPath())
 	})
 	root.CompletionOptions.DisableDefaultCmd = true
@@ -88,6 +98,27 @@ objects as files.`,
 	addGroup(root, "Inspect", newStatus(s), newDoctor(s), newConfig(s))
 	addGroup(root, "Other", newVersion(s), newCompletion(s))
 	return root
+}
+
+// commandHints holds the command lines for verbs that are not commands.
+var commandHints = map[string]string{
+	"pin": "warm --pin=DURATION URI", "unpin": "warm --pin=0 URI", "evict": "warm --evict URI",
+}
+
+// flagHints maps the flags of the AWS CLI and of other mount programs to their equivalents.
+var flagHints = map[string]string{
+	"endpoint-url": "endpoint", "no-sign-request": "anonymous",
+	"cache-size": "cache-dir DIR=SIZE", "max-cache-size": "cache-dir DIR=SIZE",
+}
+
+// suggestFlag returns what the user may have meant by an unknown flag, or "".
+func suggestFlag(flags *pflag.FlagSet, unknown string) string {
+	if name, _, _ := strings.Cut(flagHints[unknown], " "); flags.Lookup(name) != nil {
+		return flagHints[unknown]
+	}
+	var names []string
+	flags.VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
+	return config.Closest(unknown, names)
 }
 
 // flagError rewrites a pflag error in the style of configuration errors, such as `"x" is not a

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -91,7 +92,26 @@ func startTemporaryNode(ctx context.Context, s streams, r config.Resolved, uri s
 	if !slices.ContainsFunc([]string{"join", "bind", "peer-bind", "secret-file", "insecure"}, isSet) {
 		cfg.Bind, cfg.PeerBind = "127.0.0.1:0", "127.0.0.1:0" // other users may run nodes too
 	}
-	return startDaemon(ctx, s, cfg, settings, nil, cfg.Logger(s.err))
+	log := cfg.Logger(s.err)
+	if !isSet("log-level") {
+		log = slog.New(withoutRepeats{log.Handler()})
+	}
+	return startDaemon(ctx, s, cfg, settings, nil, log)
+}
+
+// withoutRepeats drops the warnings whose error the command or the mount reports too, since a temporary node shares
+// the command's terminal.
+type withoutRepeats struct{ slog.Handler }
+
+func (h withoutRepeats) Handle(ctx context.Context, r slog.Record) error {
+	if r.Message == "cannot retrieve credentials" || r.Message == "metadata request failed" {
+		return nil
+	}
+	return h.Handler.Handle(ctx, r)
+}
+
+func (h withoutRepeats) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return withoutRepeats{h.Handler.WithAttrs(attrs)}
 }
 
 // cacheHome returns the parent of this user's default cache directories.

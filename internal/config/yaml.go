@@ -112,18 +112,28 @@ func byKey(key string) (field, bool) {
 
 // suggest returns a hint for a misspelled key.
 func suggest(key string) string {
-	plain := func(s string) string { return strings.ToLower(strings.NewReplacer("-", "", "_", "").Replace(s)) }
-	best, bestDistance := "", 3
+	var keys []string
 	for _, f := range fields() {
-		if d := distance(plain(key), plain(f.key())); d < bestDistance {
-			best = f.key()
-			bestDistance = d
-		}
+		keys = append(keys, f.key())
 	}
+	best := Closest(key, keys)
 	if best == "" {
 		return "`shardwell config` lists the options"
 	}
 	return fmt.Sprintf("did you mean %q?", best)
+}
+
+// Closest returns the name of which word is most likely a misspelling, or "" if none is similar.
+func Closest(word string, names []string) (best string) {
+	plain := func(s string) string { return strings.ToLower(strings.NewReplacer("-", "", "_", "").Replace(s)) }
+	bestDistance := min(3, len(word))
+	for _, name := range names {
+		if d := distance(plain(word), plain(name)); d < bestDistance {
+			best = name
+			bestDistance = d
+		}
+	}
+	return best
 }
 
 // distance returns the Levenshtein distance between a and b, or 64 if either exceeds 64 bytes.
