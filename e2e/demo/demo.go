@@ -76,6 +76,9 @@ func run(ctx context.Context, o options) (warnings []string, err error) {
 	if o.Keep {
 		d.printHints()
 		<-ctx.Done()
+	} else {
+		fmt.Fprintln(o.Result, "\nNext, follow docs/quickstart.md, or explore this cluster with "+
+			"`make demo DEMO_FLAGS=--keep`.")
 	}
 	return warnings, nil
 }
