@@ -5,6 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"syscall"
+	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/time/rate"
@@ -57,14 +58,18 @@ const logsPerSecond = 10
 type errorLog struct {
 	log   *slog.Logger
 	limit *rate.Limiter
+	stats *Stats
 }
 
-func newErrorLog(log *slog.Logger) errorLog {
-	return errorLog{log, rate.NewLimiter(logsPerSecond, logsPerSecond)}
+func newErrorLog(log *slog.Logger, stats *Stats) errorLog {
+	return errorLog{log, rate.NewLimiter(logsPerSecond, logsPerSecond), stats}
 }
 
 // report returns errno as a status and logs err unless it is routine.
 func (l errorLog) report(errno syscall.Errno, err error, op, object string) gofuse.Status {
+	if errors.Is(err, objstore.ErrCredentials) {
+		l.stats.CredentialsFailedAt.Store(time.Now().UnixNano())
+	}
 	if errno != 0 && errno != syscall.ENOENT && errno != syscall.EINTR {
 		l.warn(op+" failed", "object", object, "errno", errno.Error(), "error", err)
 	}

@@ -34,7 +34,8 @@ type readPath struct {
 // newReadPath returns a readPath without handles. See [nextfile.Config] for resolve.
 func newReadPath(s *Session, resolve func(context.Context, string, namespace.Effort) (chunk.Object, error)) readPath {
 	cfg, stats := &s.cfg, &s.stats
-	f := readPath{cfg: cfg, stats: stats, errs: newErrorLog(cfg.Logger), conn: s.conn, readahead: &s.readahead}
+	errs := newErrorLog(cfg.Logger, stats)
+	f := readPath{cfg: cfg, stats: stats, errs: errs, conn: s.conn, readahead: &s.readahead}
 	f.direct = new(directPolicy)
 	f.handles = newHandleTable(cfg, s.accounts, f.conn, stats, f.errs)
 	group := &f.handles.prefetch

@@ -22,7 +22,7 @@ import (
 // openWritable sets s.fs, s.conn and s.reads.
 func (s *Session) openWritable() (err error) {
 	c := &s.cfg
-	errs := newErrorLog(c.Logger)
+	errs := newErrorLog(c.Logger, &s.stats)
 	const ownerWrite fs.FileMode = 0o200
 	f := new(writableFS)
 	f.FS, err = writable.New(writable.Config{

@@ -104,6 +104,11 @@ func explain(err error) string {
 		return text
 	}
 	err = control.Classify(err)
+	if errors.Is(err, control.ErrNoNode) {
+		if socket, configured := serviceSocket(); configured && strings.HasSuffix(text, " "+socket) {
+			return errServiceDown.Error() + ": " + serviceRemedy
+		}
+	}
 	isWrite := strings.Contains(text, "cannot write to ") && !strings.Contains(text, " s3://")
 	if errors.Is(err, objstore.ErrPermission) && (isWrite || strings.Contains(text, ": grant ")) {
 		return text // the advice is for reads from S3

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -17,6 +18,7 @@ import (
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/node"
 	"github.com/shardwell/shardwell/internal/observe/doctor"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 var mountScopes = []config.Scope{
@@ -143,6 +145,9 @@ func (m *mounter) send(ctx context.Context, node describedNode,
 		URI: m.uri, Dir: m.dir, Options: request.Options, Credentials: credentials,
 		Caller: auth.Caller{UID: uint32(os.Getuid()), GID: uint32(os.Getgid()), PID: int32(os.Getpid())},
 	})
+	if errors.Is(err, objstore.ErrNotExist) && strings.Contains(err.Error(), "nothing in the bucket") {
+		return fmt.Errorf("%w: check the URI, or add --writable to save under a new prefix", err)
+	}
 	if err != nil {
 		return err
 	}
@@ -192,7 +197,9 @@ func (m *mounter) throughTemporaryNode(ctx context.Context) error {
 func (m *mounter) serve(ctx context.Context, stop func(), d *daemon, ready *os.File) error {
 	err := m.send(ctx, d, d.node.Mount)
 	if err == nil {
-		doctor.LogWarnings(ctx, d.cfg, d.cfg.Logger(m.s.err))
+		for _, f := range doctor.Warnings(ctx, d.cfg) {
+			fmt.Fprintf(m.s.err, "warning: %s; %s\n", oneLine(f.Detail), f.Remedy)
+		}
 		if ready != nil {
 			_, _ = ready.Write([]byte{outcomeMounted}) // fails only if the parent was killed
 		} else {

@@ -32,11 +32,7 @@ const maxXattrBytes = 64 << 10
 // mountStatus prints the report of the mount that contains dir, once or until ctx is done.
 func mountStatus(ctx context.Context, out io.Writer, dir string, asJSON, watch bool) error {
 	for {
-		var r *report.MountStatus
-		err := whileResponsive(ctx, dir, control.ResponseTimeout, func() (err error) {
-			r, err = readReport(dir)
-			return err
-		})
+		r, err := awaitReport(ctx, dir, watch)
 		switch {
 		case watch && ctx.Err() != nil:
 			return nil
@@ -61,6 +57,30 @@ func mountStatus(ctx context.Context, out io.Writer, dir string, asJSON, watch b
 			return nil
 		}
 	}
+}
+
+// stoppedServiceTimeout is how long a mount may take to answer while the service is down. Another node may serve it.
+const stoppedServiceTimeout = time.Second
+
+// awaitReport is like readReport, but gives up on a mount that does not answer. A watch outlasts a restart.
+func awaitReport(ctx context.Context, dir string, watch bool) (*report.MountStatus, error) {
+	timeout := control.ResponseTimeout
+	if !watch && isServiceDown(ctx) {
+		timeout = stoppedServiceTimeout
+	}
+	var r *report.MountStatus
+	err := whileResponsive(ctx, dir, timeout, func() (err error) {
+		r, err = readReport(dir)
+		return err
+	})
+	if err == nil {
+		return r, nil
+	}
+	isUnserved := errors.Is(err, control.ErrUnresponsive) || errors.Is(err, unix.ENOTCONN)
+	if isUnserved && isServiceDown(ctx) {
+		return nil, fmt.Errorf("%s does not answer, and %w: %s", dir, errServiceDown, serviceRemedy)
+	}
+	return nil, err
 }
 
 func readReport(dir string) (*report.MountStatus, error) {
@@ -111,7 +131,12 @@ func formatReport(dir string, r *report.MountStatus) string {
 		p = r.Total
 		line("Earlier", "%s", p.GetReason())
 	}
-	line("Change", "%s", p.GetAdvice())
+	if p.GetAdvice() != "" {
+		line("Change", "%s", p.Advice)
+	}
+	if r.LastError != "" {
+		line("Last error", "%s", r.LastError)
+	}
 	for _, problem := range r.Problems {
 		line("Problem", "%s", problem)
 	}

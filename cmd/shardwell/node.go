@@ -89,7 +89,11 @@ func runNode(ctx context.Context, s streams, cfg config.Resolved, mode mount.Tak
 	defer checks.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	checks.Go(func() { doctor.LogWarnings(ctx, cfg.Config, log) })
+	checks.Go(func() {
+		for _, f := range doctor.Warnings(ctx, cfg.Config) {
+			log.Warn(f.Detail, "check", f.Check, "remedy", f.Remedy)
+		}
+	})
 	handover.RunWatchdog(d.stopped)
 	return d.err
 }

@@ -1,10 +1,12 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os"
 
+	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
 )
 
@@ -13,6 +15,22 @@ import (
 const serviceConfigFile = "/etc/shardwell/node.yaml"
 
 var errServiceDown = errors.New("the service that " + serviceConfigFile + " configures is not running")
+
+// serviceRemedy is the advice for errServiceDown.
+const serviceRemedy = "run `systemctl start shardwell`, and `shardwell doctor` if that fails"
+
+// isServiceDown reports whether a service is configured, and no node listens on its socket.
+func isServiceDown(ctx context.Context) bool {
+	socket, configured := serviceSocket()
+	if !configured {
+		return false
+	}
+	client, err := control.Dial(ctx, socket)
+	if err == nil {
+		_ = client.Close()
+	}
+	return errors.Is(err, control.ErrNoNode)
+}
 
 // serviceSocket returns the system-wide control socket, and whether a service is configured.
 func serviceSocket() (socket string, configured bool) {

@@ -45,7 +45,7 @@ On a mount with --archive, the command also waits until the archive has every fi
 			return err
 		}
 		if *discard {
-			return discardUpload(s, args[0])
+			return discardUpload(s, args[0], first)
 		}
 		if err := awaitUpload(cmd.Context(), s, args[0], first); err != nil {
 			return err
@@ -103,10 +103,13 @@ func awaitUpload(ctx context.Context, s streams, dir string, first writable.Prog
 	return err
 }
 
-func discardUpload(s streams, dir string) error {
+func discardUpload(s streams, dir string, p writable.Progress) error {
 	switch err := unix.Setxattr(dir, writable.DiscardXattr, []byte("1"), 0); {
+	case errors.Is(err, unix.EBUSY) && p.Error != "":
+		return fmt.Errorf("--discard drops only what peer durability has queued, so the upload is still stuck: %s",
+			printable.String(p.Error))
 	case errors.Is(err, unix.EBUSY):
-		return errors.New("the upload is not stuck, so nothing was discarded")
+		return errors.New("the upload of this mount is not stuck, so nothing was discarded")
 	case errors.Is(err, unix.ENOTSUP):
 		return usagef("--discard requires the root directory of the mount")
 	case err != nil:

@@ -73,6 +73,11 @@ const maxErrno = 134
 type RequestStats struct {
 	Ops    [NumOps]Histogram
 	Errors [maxErrno]atomic.Int64 // by error number; index 0 counts unknown ones
+	// FailedAt holds when each error number was last returned, in Unix nanoseconds.
+	FailedAt [maxErrno]atomic.Int64
+	// CredentialsFailedAt is when a request last failed for lack of valid credentials, which the error number does not
+	// tell from a denied file. The file system sets it.
+	CredentialsFailedAt atomic.Int64
 
 	Bytes        [activity.NumSources]atomic.Int64 // returned to readers
 	WrittenBytes atomic.Int64
@@ -94,5 +99,6 @@ func (s *RequestStats) observe(opcode uint32, start time.Time, errno syscall.Err
 		s.Errors[0].Add(1)
 	} else if errno != 0 {
 		s.Errors[errno].Add(1)
+		s.FailedAt[errno].Store(time.Now().UnixNano())
 	}
 }

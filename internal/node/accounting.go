@@ -8,6 +8,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/cache/evict"
@@ -24,7 +26,7 @@ import (
 func (n *Node) accountedMounts() (list []accounting.Mount) {
 	for _, m := range n.mounts.All() {
 		list = append(list, accounting.Mount{
-			Session: m.Session, Namespace: m.Namespace(), URI: m.URI,
+			Session: m.Session, Namespace: m.Namespace(), URI: m.URI, OfTenant: m.Tenant != "" || !m.Principal.IsNode(),
 			Conditions: func() accounting.Conditions { return n.conditionsOf(m) },
 		})
 	}
@@ -42,6 +44,12 @@ func (n *Node) accountedDrives() (list []accounting.Drive) {
 	return list
 }
 
+// isOnDrive reports whether d is on any file system but tmpfs.
+func isOnDrive(d *disk.Dir) bool {
+	var st unix.Statfs_t
+	return unix.Statfs(d.Path(), &st) != nil || st.Type != unix.TMPFS_MAGIC
+}
+
 func (n *Node) conditionsOf(m *mount.Mount) (c accounting.Conditions) {
 	for _, o := range n.origins.Health().Outages() {
 		if o.Phase == origin.Down && o.Bucket.Shared() == m.Bucket.Shared() {
@@ -50,6 +58,7 @@ func (n *Node) conditionsOf(m *mount.Mount) (c accounting.Conditions) {
 	}
 	c.DiskFailed = len(n.disks.Faulty()) > 0 ||
 		slices.ContainsFunc(n.disks.Dirs(), func(d *disk.Dir) bool { return d.State() != disk.Normal })
+	c.CacheInMemory = n.cacheInMemory
 	scope := slow.OriginScope(m.Bucket, m.Principal.Identity())
 	c.SlowMembers = n.admin.SlowMembers(func(id string) *slow.Exclusion {
 		return cmp.Or(n.admin.Slow.Find(id, scope), n.admin.Slow.Find(id, slow.Relaying))

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"net/http"
+	"slices"
 	"syscall"
 
 	"github.com/shardwell/shardwell/internal/config"
@@ -27,16 +28,18 @@ func (e endpoint) run(ctx context.Context) error { return admin.Serve(ctx, e.lis
 
 // openAdmin opens the configured HTTP endpoints.
 func (n *Node) openAdmin() (err error) {
+	n.cacheInMemory = !slices.ContainsFunc(n.disks.Dirs(), isOnDrive)
 	n.ledger = accounting.NewLedger(n.accountedMounts)
 	n.ledger.Drives = n.accountedDrives
 	n.admin = &admin.Sources{
 		Name: n.name, ID: n.id, Version: Version, Geometry: n.geometry,
 		Cache: n.cache, Disks: n.disks, Origins: n.origins, Mounts: n.mounts, Events: &n.events,
 		Cluster: n.cluster.View, Peers: n.cluster.peers.Stats(), Transfer: &n.cluster.bytes,
-		Slow: &n.cluster.peers.Health().Slow,
+		Slow: &n.cluster.peers.Health().Slow, Reachable: n.cluster.peers.Health().Available,
 		Keys: n.cluster.keys, Staging: &n.staging.Stats, Writeback: n.writeback, Backlogs: n.backlogsAndWaits,
 		Warm: n.warm.Stats(), Datasets: n.policy.Registry, Usage: n.usage, Endpoint: n.rpc, Ledger: n.ledger,
-		Restorer: n.restorer,
+		Restorer:      n.restorer,
+		StagesInCache: n.cfg.StagingDir == "",
 	}
 	report.RegisterReporterServer(n.rpc, n.admin)
 	doctor.ServeProbes(n.rpc, n.forDoctor)
@@ -90,6 +93,7 @@ func (n *Node) forDoctor() doctor.Node {
 	return doctor.Node{
 		Config:   n.cfg,
 		Status:   n.admin.Status(),
+		Events:   n.events.List(nil),
 		Endpoint: n.rpc,
 		Gossip:   n.cluster.Group,
 		Blocks:   n.cluster.blocks,

@@ -227,7 +227,7 @@ func (n *Node) backlogsAndWaits() []*report.Backlog {
 		if w := m.Session.Waiting(); w.Files > 0 {
 			list = append(list, &report.Backlog{
 				Uri: strings.TrimSuffix(m.URI, "/"), Dir: m.Dir, Changes: int64(w.Files), Bytes: w.Bytes,
-				AgeSeconds: time.Since(w.Since).Seconds(), Error: w.String(),
+				LocalBytes: w.Bytes, AgeSeconds: time.Since(w.Since).Seconds(), Error: w.String(),
 			})
 		}
 	}

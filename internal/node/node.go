@@ -79,6 +79,7 @@ type Node struct {
 	cluster       *network
 	mounts        *mount.Manager
 	ledger        *accounting.Ledger
+	cacheInMemory bool // see accounting.Conditions
 	admin         *admin.Sources
 
 	controlPlane

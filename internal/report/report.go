@@ -51,3 +51,10 @@ func (x *Rates) fields() []*int64 {
 		&x.CachedOpensPerHour,
 	}
 }
+
+// Savings returns the bytes that the cache has saved and the hit ratio, given the bytes that programs read and that the
+// origin sent in the same time. The Grafana dashboard repeats this formula.
+func Savings(read, sent int64) (saved int64, hitRatio float64) {
+	saved = max(0, read-sent)
+	return saved, float64(saved) / float64(max(1, read))
+}

@@ -92,6 +92,7 @@ type Report struct {
 	StaleAnswers  int64                  `protobuf:"varint,10,opt,name=stale_answers,json=staleAnswers,proto3" json:"stale_answers,omitempty"`
 	Backlogs      []*Backlog             `protobuf:"bytes,11,rep,name=backlogs,proto3" json:"backlogs,omitempty"`
 	Events        []*Event               `protobuf:"bytes,12,rep,name=events,proto3" json:"events,omitempty"`
+	MountsFailed  bool                   `protobuf:"varint,13,opt,name=mounts_failed,json=mountsFailed,proto3" json:"mounts_failed,omitempty"` // a program has recently got an error that concerns the administrator
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -208,6 +209,13 @@ func (x *Report) GetEvents() []*Event {
 		return x.Events
 	}
 	return nil
+}
+
+func (x *Report) GetMountsFailed() bool {
+	if x != nil {
+		return x.MountsFailed
+	}
+	return false
 }
 
 // Usage is the part of a dataset that one member caches.
@@ -2025,6 +2033,7 @@ type MountStatus struct {
 	BulkFiles      int64                  `protobuf:"varint,16,opt,name=bulk_files,json=bulkFiles,proto3" json:"bulk_files,omitempty"`                   // known samples that --consistency auto revalidates less often than other files
 	BulkTtlSeconds float64                `protobuf:"fixed64,30,opt,name=bulk_ttl_seconds,json=bulkTtlSeconds,proto3" json:"bulk_ttl_seconds,omitempty"` // the longest TTL among them
 	ChangingFile   string                 `protobuf:"bytes,31,opt,name=changing_file,json=changingFile,proto3" json:"changing_file,omitempty"`           // set while programs keep seeing changes: the path of the latest, below the mount point
+	LastError      string                 `protobuf:"bytes,32,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`                    // the latest error that a program got and its age, for people
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -2125,6 +2134,13 @@ func (x *MountStatus) GetBulkTtlSeconds() float64 {
 func (x *MountStatus) GetChangingFile() string {
 	if x != nil {
 		return x.ChangingFile
+	}
+	return ""
+}
+
+func (x *MountStatus) GetLastError() string {
+	if x != nil {
+		return x.LastError
 	}
 	return ""
 }
@@ -2296,7 +2312,7 @@ type Period struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Bottleneck    string                 `protobuf:"bytes,1,opt,name=bottleneck,proto3" json:"bottleneck,omitempty"` // origin, peers, disk, cpu, loader or idle
 	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`         // how long the processes waited and for what, for people
-	Advice        string                 `protobuf:"bytes,3,opt,name=advice,proto3" json:"advice,omitempty"`         // what to change, for people
+	Advice        string                 `protobuf:"bytes,3,opt,name=advice,proto3" json:"advice,omitempty"`         // what to change, for people; empty if the cause is uncertain
 	Seconds       float64                `protobuf:"fixed64,4,opt,name=seconds,proto3" json:"seconds,omitempty"`
 	ActiveSeconds float64                `protobuf:"fixed64,5,opt,name=active_seconds,json=activeSeconds,proto3" json:"active_seconds,omitempty"`
 	WaitSeconds   map[string]float64     `protobuf:"bytes,6,rep,name=wait_seconds,json=waitSeconds,proto3" json:"wait_seconds,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"fixed64,2,opt,name=value"` // of the average process, by cause
@@ -2618,7 +2634,7 @@ const file_internal_report_report_proto_rawDesc = "" +
 	"\x1cinternal/report/report.proto\x12\x13shardwell.report.v1\x1a\x1fcache/evict/evictpb/evict.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"X\n" +
 	"\aRequest\x127\n" +
 	"\bdatasets\x18\x01 \x03(\v2\x1b.shardwell.evict.v1.DatasetR\bdatasets\x12\x14\n" +
-	"\x05brief\x18\x02 \x01(\bR\x05brief\"\xdd\x04\n" +
+	"\x05brief\x18\x02 \x01(\bR\x05brief\"\x82\x05\n" +
 	"\x06Report\x120\n" +
 	"\x05usage\x18\x01 \x03(\v2\x1a.shardwell.report.v1.UsageR\x05usage\x12;\n" +
 	"\ttransfers\x18\x02 \x03(\v2\x1d.shardwell.report.v1.TransferR\ttransfers\x12\x18\n" +
@@ -2632,7 +2648,8 @@ const file_internal_report_report_proto_rawDesc = "" +
 	"\rstale_answers\x18\n" +
 	" \x01(\x03R\fstaleAnswers\x128\n" +
 	"\bbacklogs\x18\v \x03(\v2\x1c.shardwell.report.v1.BacklogR\bbacklogs\x122\n" +
-	"\x06events\x18\f \x03(\v2\x1a.shardwell.report.v1.EventR\x06events\"c\n" +
+	"\x06events\x18\f \x03(\v2\x1a.shardwell.report.v1.EventR\x06events\x12#\n" +
+	"\rmounts_failed\x18\r \x01(\bR\fmountsFailed\"c\n" +
 	"\x05Usage\x12\x1f\n" +
 	"\vlocal_bytes\x18\x01 \x01(\x03R\n" +
 	"localBytes\x12\x1f\n" +
@@ -2806,7 +2823,7 @@ const file_internal_report_report_proto_rawDesc = "" +
 	"\n" +
 	"SkippedKey\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\x99\x03\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xb8\x03\n" +
 	"\vMountStatus\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x1a\n" +
 	"\bproblems\x18\x02 \x03(\tR\bproblems\x123\n" +
@@ -2818,7 +2835,9 @@ const file_internal_report_report_proto_rawDesc = "" +
 	"\n" +
 	"bulk_files\x18\x10 \x01(\x03R\tbulkFiles\x12(\n" +
 	"\x10bulk_ttl_seconds\x18\x1e \x01(\x01R\x0ebulkTtlSeconds\x12#\n" +
-	"\rchanging_file\x18\x1f \x01(\tR\fchangingFile\"\xf2\x01\n" +
+	"\rchanging_file\x18\x1f \x01(\tR\fchangingFile\x12\x1d\n" +
+	"\n" +
+	"last_error\x18  \x01(\tR\tlastError\"\xf2\x01\n" +
 	"\n" +
 	"NodeTotals\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +

@@ -27,6 +27,7 @@ expect 2 memory as_user shardwell mount $uri m1 --background --memory 1000Ti
 for m in m1 m2 m3; do as_user shardwell mount $uri $m --background 2>$m.out & done
 wait
 pid() { sed -n 's/.*(pid \([0-9]*\),.*/\1/p' "$@"; }
+expect 1 '' grep 'check=' m?.out
 [[ $(pid m?.out | wc -l) == 1 ]]
 for m in m1 m2 m3; do as_user cmp $m/file origin/a,b/file; done
 

@@ -16,6 +16,7 @@ expect 1 'systemctl start' shardwell mount $uri m1
 expect 1 'systemctl start' shardwell mount $uri m1 --background
 expect 1 'systemctl start' shardwell mount $uri m1 --foreground --config /etc/shardwell/node.yaml
 expect 1 'systemctl start' shardwell get $uri copy
+expect 1 'systemctl start shardwell.*doctor' shardwell status
 test ! -e /run/service.sock
 
 # An fstab entry waits for the service.
@@ -23,6 +24,7 @@ mount -t shardwell $uri m1 2>boot.log &
 boot=$!
 await grep -q waiting boot.log
 shardwell node --config /etc/shardwell/node.yaml 2>node.log &
+node=$!
 wait $boot
 expect 0 "$uri +/tmp/m1" shardwell status
 expect 0 'Checked the running node' shardwell doctor
@@ -35,3 +37,11 @@ expect 1 'allow-users' as_user shardwell get $uri user-copy
 test ! -e /tmp/shardwell-65534/control.sock
 as_user shardwell mount $uri m2 --background --control-socket /tmp/private.sock
 as_user shardwell umount m2
+
+# A mount of a stopped service either has ended, or is held open and unanswered, as by the keeper.
+shardwell mount $uri m1
+kill -STOP $node
+rm /run/service.sock
+expect 1 'm1 does not answer.*systemctl start shardwell.*doctor' timeout 15 shardwell status m1
+kill -KILL $node
+expect 1 'm1 does not answer.*systemctl start shardwell.*doctor' shardwell status m1

@@ -57,6 +57,7 @@ type Mount struct {
 	Session    Session // identifies the mount
 	Namespace  string  // empty outside Kubernetes
 	URI        string
+	OfTenant   bool              // the mount belongs to a tenant, or has its own credentials
 	Conditions func() Conditions // must not block
 }
 
@@ -95,7 +96,7 @@ type snapshot struct {
 }
 
 func (m *meter) counters() Counters {
-	c := Counters{Active: m.active, Waited: m.waited, Drive: m.driveWaits}
+	c := Counters{Active: m.active, Waited: m.waited, Drive: m.driveWaits, lastFault: m.lastFault()}
 	c.load(m.Session.Requests())
 	return c
 }
@@ -270,10 +271,16 @@ func (l *Ledger) Report(session Session) (*report.MountStatus, bool) {
 	lasting.Names = c.Names
 	lasting.onlyHits = c.onlyHits
 	lasting.drive = c.drive
+	lasting.CacheInMemory = c.CacheInMemory
+	lastError, isRecent := LastError(session.Requests())
+	c.failedRecently = isRecent
+	lasting.failedRecently = isRecent
 	return &report.MountStatus{
 		Uri: m.URI, Problems: c.problems(recent.Errors), Upload: c.Upload, Processes: processes,
 		Recent: newPeriod(recent, length, c),
 		Total:  newPeriod(total, now.Sub(m.started), lasting),
+
+		LastError: lastError,
 	}, true
 }
 

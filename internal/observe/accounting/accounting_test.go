@@ -392,7 +392,7 @@ func TestGroupsAreBoundedAndNeverDecrease(t *testing.T) {
 			s.stats.Bytes[activity.FromDisk].Add(bytes)
 			want += bytes
 			uri := fmt.Sprint("s3://b/\xff", random.IntN(20), strings.Repeat("数", 200*random.IntN(2)))
-			mounts = append(mounts, Mount{s, fmt.Sprint("team", random.IntN(3)), uri, noConditions})
+			mounts = append(mounts, Mount{s, fmt.Sprint("team", random.IntN(3)), uri, false, noConditions})
 			advance(l, sampleInterval)
 			groups := l.Groups()
 			var sum int64
@@ -425,7 +425,7 @@ func TestTenantCannotUseUpTheGroups(t *testing.T) {
 		var mounts []Mount
 		l := NewLedger(func() []Mount { return mounts })
 		mountOnly := func(namespace, uri string) {
-			mounts = []Mount{{new(scriptedSession), namespace, uri, noConditions}}
+			mounts = []Mount{{new(scriptedSession), namespace, uri, false, noConditions}}
 			advance(l, sampleInterval)
 		}
 		for i := range 3 * maxGroups {

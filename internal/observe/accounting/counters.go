@@ -1,7 +1,6 @@
 package accounting
 
 import (
-	"syscall"
 	"time"
 
 	"github.com/shardwell/shardwell/base/activity"
@@ -27,12 +26,8 @@ type Counters struct {
 
 	Reads    [kernel.NumBuckets]int64 // READ requests by duration; see [kernel.Histogram]
 	ReadTime time.Duration            // the total duration of those requests
-}
 
-// failures are the errors that a program cannot expect in normal operation, unlike ENOENT. ESTALE is
-// left out because the mount also uses it to make the kernel repeat a lookup.
-var failures = []syscall.Errno{
-	syscall.EIO, syscall.EACCES, syscall.ENOSPC, syscall.EDQUOT, syscall.ENFILE, syscall.ENOMEM,
+	lastFault int64 // in Unix nanoseconds; see FaultAge
 }
 
 // load sets the counters that a session keeps.
@@ -81,6 +76,7 @@ func (c *Counters) add(other Counters, sign int64) {
 	}
 	c.CachedOpens += sign * other.CachedOpens
 	c.Errors += sign * other.Errors
+	c.lastFault = max(c.lastFault, other.lastFault)
 	for i := range c.Reads {
 		c.Reads[i] += sign * other.Reads[i]
 	}
@@ -107,12 +103,6 @@ func (c *Counters) maxReadBytes() (n int64) {
 		n += bytes
 	}
 	return n
-}
-
-// savedBytes returns the bytes read minus the bytes from the origin, or 0 if that is negative. Prefetched blocks count
-// as from the origin, and so do blocks for which a reader waited on another mount's request.
-func (c *Counters) savedBytes() int64 {
-	return max(0, c.ReadBytes()-max(c.OriginBytes, c.Bytes[activity.FromOrigin]))
 }
 
 // TotalWait returns the time that was lost to any cause.

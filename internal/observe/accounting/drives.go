@@ -69,3 +69,10 @@ func explainDrive(c Counters, path string) explanation {
 	what := fmt.Sprintf("the cache drive of %s, which transfers only %s/s", path, rate)
 	return explanation{activity.Disk, Disk, what, advice}
 }
+
+// canBlameDrive reports whether the waits for the cache show that a drive is slow. A thread that loses its CPU during a
+// system call also seems to wait for the drive, so the waits for a CPU must be far shorter.
+func canBlameDrive(c Counters, now Conditions) bool {
+	isBusy := 4*c.Waited[activity.CPU] > c.Waited[activity.Disk]
+	return now.DiskFailed || (!now.CacheInMemory && !isBusy)
+}

@@ -16,13 +16,13 @@ func newPeriod(c Counters, length time.Duration, now Conditions) *report.Period 
 	p := &report.Period{
 		Seconds: length.Seconds(), ActiveSeconds: c.Active.Seconds(), WaitShare: c.waitShare(),
 		WaitSeconds: make(map[string]float64), Bytes: make(map[string]int64),
-		ReadBytes: c.ReadBytes(), SavedBytes: c.savedBytes(), OriginBytes: c.OriginBytes,
+		ReadBytes: c.ReadBytes(), OriginBytes: c.OriginBytes,
 		WrittenBytes: c.WrittenBytes, Opens: c.Opens, Reads: c.ReadCount(), Errors: c.Errors,
 		CachedOpens:       c.CachedOpens,
 		ReadMedianSeconds: c.readQuantile(0.5).Seconds(), ReadP99Seconds: c.readQuantile(0.99).Seconds(),
 	}
 	p.Bottleneck, p.Reason, p.Advice = judge(c, now)
-	p.HitRatio = float64(p.SavedBytes) / float64(max(1, p.ReadBytes))
+	p.SavedBytes, p.HitRatio = report.Savings(p.ReadBytes, max(c.OriginBytes, c.Bytes[activity.FromOrigin]))
 	for cause := range activity.NumCauses {
 		p.WaitSeconds[cause.String()] = c.Waited[cause].Seconds()
 	}
@@ -42,6 +42,7 @@ func newPeriod(c Counters, length time.Duration, now Conditions) *report.Period 
 type Conditions struct {
 	OriginDownSince time.Time        // zero unless the mount's bucket has an outage
 	DiskFailed      bool             // a cache directory of the node is not in its normal state
+	CacheInMemory   bool             // all cache directories of the node are on tmpfs
 	Upload          *report.Upload   // may be nil
 	UploadRemedy    string           // advice on how to fix Upload.Error, if any is known
 	LastWarmUp      time.Time        // when the node last fetched data for any warm-up
@@ -55,8 +56,9 @@ type Conditions struct {
 	Names           Names
 	Sizes           func() Sizes // may be nil; its cost grows with the cluster, and it can wait for a disk
 
-	drive    string // the cache directory to which the latest drive wait was attributed
-	onlyHits bool   // the latest reads needed no data from the origin; see meter.noteReads
+	drive          string // the cache directory to which the latest drive wait was attributed
+	onlyHits       bool   // the latest reads needed no data from the origin; see meter.noteReads
+	failedRecently bool   // see LastError
 }
 
 // Sizes holds the size of a mount's dataset and the cache space that is available for it, in bytes.

@@ -78,6 +78,9 @@ func judge(c Counters, now Conditions) (bottleneck, reason, advice string) {
 	if remedy := now.uploadRemedy(); remedy != "" && !c.waitsForOtherThan(activity.Upload) {
 		return bottleneck, reason, remedy
 	}
+	if now.failedRecently && (bottleneck == Idle || bottleneck == Loader) { // a job that has failed does not wait
+		return bottleneck, reason, "correct the last error, whose cause is in the node's log"
+	}
 	isDown := !now.OriginDownSince.IsZero()
 	if now.Names.paysForRenewal(c) && !isDown && !c.waitsForOtherThan(activity.Metadata) {
 		advice = "use a workload identity instead of temporary keys, " +
@@ -153,6 +156,13 @@ func judgeWaits(c Counters, now Conditions) (bottleneck, reason, advice string) 
 	worst := slices.MaxFunc(explanations, func(a, b explanation) int {
 		return cmp.Compare(c.Waited[a.cause], c.Waited[b.cause])
 	})
+	if worst.cause == activity.Disk && !canBlameDrive(c, now) {
+		bottleneck = CPU
+		if share < minWaitShare {
+			bottleneck = Loader
+		}
+		return bottleneck, reason + ", mainly for this node's cache or a CPU", ""
+	}
 	if 2*c.Drive.Waited >= c.TotalWait() {
 		worst = explainDrive(c, now.drive)
 	}

@@ -13,7 +13,11 @@ import (
 
 // Run records the node's throughput for its reports until ctx is done.
 func (s *Sources) Run(ctx context.Context) {
-	s.history.record(ctx, func() *report.Rates { return totals(s.bytes(), s.Ledger.Total()) })
+	s.history.record(ctx, func() *report.Rates {
+		node := s.bytes()
+		node.FetchedFromOrigin = s.Origins.Stats().Bytes.Load() // abandoned downloads reduce the savings too
+		return totals(node, s.Ledger.Total())
+	})
 }
 
 // totals returns the cumulative counts since the node started. A sample is their growth per second.

@@ -1,11 +1,15 @@
 package admin
 
 import (
+	"slices"
+	"strings"
+
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/peer/member"
 )
 
 // This file and volumes.go define every metric. Labels must have few values: never use object keys or Pod
@@ -59,6 +63,14 @@ var originMetrics = []Metric{
 	counter("origin_requests_total", "Origin requests by operation and result.", "op", "code").
 		from(func(s *scrape) {
 			s.emitRequests(s.Origins.Stats())
+		}),
+	counter("origin_credential_failures_total", "Origin reads for which the node's own credentials were invalid.").
+		from(func(s *scrape) {
+			var n int64
+			for op := range objstore.NumOps {
+				n += s.Origins.OwnStats().Requests[op][objstore.ClassCredentials].Load()
+			}
+			s.emit(n)
 		}),
 	counter("origin_hedges_total", "Origin requests that repeated a late request.").
 		from(func(s *scrape) { s.emit(s.Origins.Stats().Hedges.Load()) }),
@@ -118,6 +130,17 @@ var peerMetrics = []Metric{
 		from(func(s *scrape) {
 			for _, m := range s.SlowMembers(s.Slow.Of) {
 				s.emit(int64(m.SlowFactor), m.Name, m.Id, m.SlowCause)
+			}
+		}),
+	gauge("peer_unreachable", "1 for up to 8 members that gossip finds alive, but whose peer port does not answer.",
+		"member", "id").
+		from(func(s *scrape) {
+			listed := 0
+			for _, m := range s.Cluster.Group.Members() {
+				if listed < maxSlowMembers && m.State == member.Alive && !s.Reachable(m.ID) {
+					s.emit(1, strings.ToValidUTF8(m.Name, "?"), m.ID)
+					listed++
+				}
 			}
 		}),
 	gauge("ring_members", "Members of the ring, including those that are restarting.").
@@ -229,8 +252,13 @@ var writeMetrics = []Metric{
 		from(func(s *scrape) { s.emit(s.Staging.Uploading.Load()) }),
 	gauge("staging_bytes", "Total size of the files being written or awaiting upload.").
 		from(func(s *scrape) { s.emit(s.Staging.Bytes.Load()) }),
+	gauge("staging_unavailable", "1 if saves need a cache directory and all are down or read-only, otherwise 0.").
+		from(func(s *scrape) {
+			acceptsWrites := func(d *disk.Dir) bool { return d.State() == disk.Normal || d.State() == disk.Unstable }
+			s.emitBool(s.StagesInCache && !slices.ContainsFunc(s.Disks.Dirs(), acceptsWrites))
+		}),
 	gauge("upload_backlog_bytes",
-		"Acknowledged data that awaits upload: this node's files and second copies, and what its archives lack.").
+		"Data that awaits upload: this node's files and second copies, and what its archives lack.").
 		from(func(s *scrape) { s.emit(s.backlog().bytes) }),
 	gauge("upload_backlog_age_seconds",
 		"Age of the oldest change that has not reached the origin or archive, under the prefixes of this node.").

@@ -14,6 +14,7 @@ import (
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/evict/evictpb"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/report"
 	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
@@ -53,6 +54,9 @@ func (s *Sources) GetReport(ctx context.Context, req *report.Request) (*report.R
 		r.Version = s.Version
 		r.Disks = s.DiskReports()
 		r.Jobs = s.jobs()
+		total := s.Ledger.Total()
+		age, failed := total.FaultAge()
+		r.MountsFailed = failed && age < accounting.ErrorWindow
 		r.Uploads = &report.Uploads{
 			InProgress: s.Staging.Uploading.Load(), StagedBytes: s.Staging.Bytes.Load(),
 			Stored: s.Staging.Stored.Load(), Failed: s.Staging.Failed.Load() + s.Staging.Conflicts.Load(),

@@ -44,6 +44,7 @@ type Sources struct {
 	Cluster   *cluster.View
 	Peers     *peer.Stats
 	Slow      *slow.Table
+	Reachable func(id string) bool // reports whether a member answers this node's requests
 	Transfer  *transfer.Stats
 	Keys      *secret.Keyring // nil without a cluster secret
 	Mounts    *mount.Manager
@@ -57,6 +58,8 @@ type Sources struct {
 	Usage     *dataset.Scanner
 	Endpoint  *rpc.Endpoint
 	Events    *Events
+
+	StagesInCache bool // files that are being written have no directory of their own
 
 	history history
 }
@@ -102,6 +105,9 @@ func (s *Sources) Status() *report.Status {
 		entry := &report.Mount{
 			Uri: m.URI, Dir: m.Dir, CachePolicy: t.CachePolicy, QuotaBytes: t.QuotaBytes, Prefetch: t.Prefetch,
 			FailedSaves: m.Session.FailedSaves(), Notices: m.Session.Notices(),
+		}
+		if text, isRecent := accounting.LastError(m.Session.Requests()); isRecent {
+			entry.Notices = append(entry.Notices, "a request failed: "+text)
 		}
 		if !m.Principal.IsNode() {
 			entry.Identity = string(m.Principal.Identity())

@@ -25,13 +25,16 @@ var volumeMetrics = []Metric{
 			}
 		}),
 	counter("volume_read_bytes_total",
-		"Bytes read. peer, disk and memory are hits. page_cache and passthrough are only the sizes of opened files.",
+		"Bytes read. page_cache and passthrough are only the sizes of opened files.",
 		"namespace", "dataset", "source").
 		perVolume(func(s *scrape, g *accounting.Group) {
 			for from := range activity.NumSources {
 				s.emit(g.Bytes[from], g.Namespace, g.Dataset, from.String())
 			}
 		}),
+	counter("volume_origin_bytes_total", "Bytes that any node downloaded for a mount, including prefetched data.",
+		"namespace", "dataset").
+		perVolume(func(s *scrape, g *accounting.Group) { s.emit(g.OriginBytes, g.Namespace, g.Dataset) }),
 	histogram("volume_read_seconds", "Latency of the reads that reach the daemon.", "namespace", "dataset").
 		perVolume(func(s *scrape, g *accounting.Group) {
 			h := mount.Histogram{Buckets: g.Reads, Count: g.ReadCount(), Nanos: int64(g.ReadTime)}
@@ -55,6 +58,13 @@ var volumeMetrics = []Metric{
 	counter("volume_errors_total", "Requests that failed with EIO, EACCES, ENOSPC, EDQUOT, ENFILE or ENOMEM.",
 		"namespace", "dataset").
 		perVolume(func(s *scrape, g *accounting.Group) { s.emit(g.Errors, g.Namespace, g.Dataset) }),
+	gauge("volume_error_age_seconds", "Time since the latest such error, except for files denied to tenants.",
+		"namespace", "dataset").
+		perVolume(func(s *scrape, g *accounting.Group) {
+			if age, failed := g.FaultAge(); failed {
+				s.emitSeconds(age, g.Namespace, g.Dataset)
+			}
+		}),
 	gauge("volume_upload_backlog_bytes", "Acknowledged data of all nodes that awaits upload. Aggregate with max.",
 		"namespace", "dataset").
 		perVolume(func(s *scrape, g *accounting.Group) { s.emit(g.UploadBytes, g.Namespace, g.Dataset) }),

@@ -240,6 +240,8 @@ func problem(r *report.Report) string {
 		return "origin " + r.Outages[0].State
 	case slices.ContainsFunc(r.GetBacklogs(), func(b *report.Backlog) bool { return b.Error != "" }):
 		return "upload stuck"
+	case r.GetMountsFailed():
+		return "mount errors"
 	}
 	return ""
 }

@@ -259,3 +259,15 @@ func TestAccess(t *testing.T) {
 		t.Error("ReadPassword accepted an empty file")
 	}
 }
+
+// Data that one mount has prefetched and another has read from the cache was still downloaded.
+func TestPrefetchedDataIsNoHit(t *testing.T) {
+	s := summarize([]*report.Rates{{Read: 200}, {Read: 200}, {Origin: 300}})
+	job := groupJobs(mountRows([]nodeRow{{Member: new(report.Member), Report: &report.Report{Jobs: []*report.Job{
+		{Recent: &report.Period{OriginBytes: 300}},
+		{Recent: &report.Period{ReadBytes: 400, SavedBytes: 400}},
+	}}}}))[0]
+	if s.HitRatio != 0.25 || job.HitRatio() != 0.25 {
+		t.Errorf("the hit ratio is %v for the cluster and %v for the job, want 0.25", s.HitRatio, job.HitRatio())
+	}
+}

@@ -42,8 +42,7 @@ func summarize(history []*report.Rates) (s summary) {
 	}
 	s.Read = total.Read
 	s.CachedOpens = int64(math.Round(float64(total.CachedOpensPerHour) / time.Hour.Seconds()))
-	s.Saved = max(0, total.Read-total.Origin)
-	s.HitRatio = 1 - float64(s.Now.Missed)/float64(max(1, s.Now.Read))
+	s.Saved, s.HitRatio = report.Savings(total.Read, total.Origin)
 	s.Waiting = min(1, float64(s.Now.WaitedMillis)/float64(max(1, s.Now.ActiveMillis)))
 	return s
 }

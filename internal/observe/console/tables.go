@@ -8,6 +8,7 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/cache/evict/evictpb"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
@@ -78,12 +79,13 @@ func filter[T any](s []T, keep func(T) bool) (kept []T) {
 
 // A jobRow is one mount, or the mounts of a namespace and dataset that have the same bottleneck.
 type jobRow struct {
-	*report.Job                   // of the mount that waits most
-	DatasetID, URI                string
-	NodeID, NodeName              string // of that mount
-	Mounts                        int
-	ReadRate, HitRate, OriginRate int64 // bytes per second of all the mounts
-	CachedOpens                   int64 // of all the mounts
+	*report.Job          // of the mount that waits most
+	DatasetID, URI       string
+	NodeID, NodeName     string // of that mount
+	Mounts               int
+	ReadRate, OriginRate int64 // bytes per second of all the mounts
+	missRate             int64 // the part of ReadRate that came from the origin
+	CachedOpens          int64 // of all the mounts
 }
 
 // perSecond returns the rate of an amount in the job's recent period.
@@ -92,7 +94,10 @@ func perSecond(j *report.Job, n int64) int64 {
 }
 
 // HitRatio returns the fraction of the bytes that did not come from the origin.
-func (j jobRow) HitRatio() float64 { return float64(j.HitRate) / float64(max(1, j.ReadRate)) }
+func (j jobRow) HitRatio() float64 {
+	_, ratio := report.Savings(j.ReadRate, max(j.OriginRate, j.missRate))
+	return ratio
+}
 
 // mountRows returns a row for each of the nodes' mounts, those that wait most first.
 func mountRows(nodes []nodeRow) (rows []jobRow) {
@@ -101,7 +106,8 @@ func mountRows(nodes []nodeRow) (rows []jobRow) {
 			ds := evictpb.DecodeDataset(m.Dataset)
 			rows = append(rows, jobRow{
 				Job: m, DatasetID: datasetID(ds), URI: dataset.URI(ds), NodeID: n.Id, NodeName: n.Name, Mounts: 1,
-				ReadRate: perSecond(m, m.Recent.GetReadBytes()), HitRate: perSecond(m, m.Recent.GetSavedBytes()),
+				ReadRate:   perSecond(m, m.Recent.GetReadBytes()),
+				missRate:   perSecond(m, m.Recent.GetBytes()[activity.FromOrigin.String()]),
 				OriginRate: perSecond(m, m.Recent.GetOriginBytes()), CachedOpens: m.Recent.GetCachedOpens(),
 			})
 		}
@@ -128,7 +134,7 @@ func groupJobs(mounts []jobRow) (jobs []jobRow) {
 			jobs[i].OriginRate += m.OriginRate
 			jobs[i].ReadRate += m.ReadRate
 			jobs[i].CachedOpens += m.CachedOpens
-			jobs[i].HitRate += m.HitRate
+			jobs[i].missRate += m.missRate
 		default:
 			index[k] = len(jobs)
 			jobs = append(jobs, m)

@@ -110,6 +110,23 @@ func checkPins(r *checklist, pins []dataset.Pin) {
 	}
 }
 
+// intermittentFaults maps log messages to remedies. A test of the node is unlikely to meet these faults again.
+var intermittentFaults = map[string]string{
+	"dropping damaged block from cache": "check this node's disks and memory",
+	"received a corrupt block":          "check that peer and the network",
+	"origin request failed, retrying":   "if this goes on, look up the error in docs/troubleshooting.md",
+}
+
+// checkLog reports the intermittent faults that the node has logged recently.
+func (n Node) checkLog(_ context.Context, r *checklist) {
+	for _, e := range n.Events {
+		if remedy := intermittentFaults[e.Message]; remedy != "" {
+			r.warn("log", "%s (%d in all, the latest %v ago): %s", e.Message, e.Count,
+				e.Age.AsDuration().Round(time.Second), strings.ToValidUTF8(e.Detail, "?")).fix(remedy)
+		}
+	}
+}
+
 // samplePeers returns up to limit random live members other than this node.
 func (n Node) samplePeers(limit int) []*report.Member {
 	peers := slices.DeleteFunc(slices.Clone(n.Status.Members), func(m *report.Member) bool {

@@ -33,6 +33,7 @@ const checkTimeout = 30 * time.Second
 type Node struct {
 	Config   config.Config
 	Status   *report.Status
+	Events   []*report.Event // the recent messages of the log
 	Endpoint *rpc.Endpoint
 	Gossip   Gossip
 	Blocks   Blocks
@@ -54,6 +55,7 @@ type Request struct {
 func Diagnose(ctx context.Context, n Node, req Request) (*report.Diagnosis, error) {
 	return n.diagnose(ctx, req,
 		check{"node", func(_ context.Context, r *checklist) { checkStatus(r, n.Status) }},
+		check{"log", n.checkLog},
 		check{"zones", func(_ context.Context, r *checklist) { checkZones(r, n.Status.Members) }},
 		check{"pins", func(_ context.Context, r *checklist) { checkPins(r, n.Pins) }},
 		check{"peers", n.checkPeers},
@@ -103,13 +105,14 @@ func StaleMounts(ctx context.Context) []*report.Finding {
 	return runChecks(ctx, check{"mounts", checkMounts})
 }
 
-// LogWarnings logs the problems with this machine and cfg. It sends no network requests.
-func LogWarnings(ctx context.Context, cfg config.Config, log *slog.Logger) {
+// Warnings returns the problems with this machine and cfg, or none if ctx is done. It sends no network requests.
+func Warnings(ctx context.Context, cfg config.Config) (list []*report.Finding) {
 	for _, f := range runChecks(ctx, localChecks(cfg)...) {
 		if (f.Result == report.Warn || f.Result == report.Fail) && ctx.Err() == nil {
-			log.Warn(f.Detail, "check", f.Check, "remedy", f.Remedy)
+			list = append(list, f)
 		}
 	}
+	return list
 }
 
 func localChecks(cfg config.Config) []check {
