@@ -25,7 +25,7 @@ tests:
         exp_alerts:
           - exp_labels: {instance: bad, severity: critical}
             exp_annotations:
-              summary: A volume cannot upload its saved files. The node's log has the cause.
+              summary: A volume cannot upload its saved files. Do not remove nodes or restart the job.
               runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwelluploadstuck
   - interval: 1m
     input_series:
@@ -96,14 +96,15 @@ tests:
     input_series:
       - {series: 'shardwell_ring_members{instance="bad"}', values: '1x20'}
       - {series: 'shardwell_ring_members{instance="good"}', values: '2x20'}
+      - {series: 'shardwell_ring_members{instance="also good"}', values: '2x20'}
     alert_rule_test:
       - {alertname: ShardwellClusterSplit, eval_time: 14m}
       - alertname: ShardwellClusterSplit
         eval_time: 16m
         exp_alerts:
-          - exp_labels: {instance: bad, severity: warning}
+          - exp_labels: {instance: bad, severity: warning, port: gossip}
             exp_annotations:
-              summary: The node does not see all running members, so data is fetched more than once. Run shardwell doctor.
+              summary: bad has no gossip with other members, so data is fetched more than once.
               runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellclustersplit
   - interval: 1m
     input_series:
@@ -115,7 +116,7 @@ tests:
       - alertname: ShardwellDiskUnhealthy
         eval_time: 11m
         exp_alerts:
-          - exp_labels: {instance: bad, severity: warning, state: normal}
+          - exp_labels: {instance: bad, severity: warning}
             exp_annotations:
               summary: A cache directory is unstable, read-only or down.
               runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwelldiskunhealthy
@@ -180,8 +181,8 @@ tests:
               runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwelljobwaiting
   - interval: 1m
     input_series:
-      - {series: 'shardwell_volume_errors_total{instance="bad"}', values: '0+1x20'}
-      - {series: 'shardwell_volume_errors_total{instance="good"}', values: '0 1x19'}
+      - {series: 'shardwell_volume_error_age_seconds{instance="bad"}', values: '_x10 5+60x10'}
+      - {series: 'shardwell_volume_error_age_seconds{instance="good"}', values: '600+60x20'}
     alert_rule_test:
       - {alertname: ShardwellVolumeErrors, eval_time: 9m}
       - alertname: ShardwellVolumeErrors
@@ -189,7 +190,7 @@ tests:
         exp_alerts:
           - exp_labels: {instance: bad, severity: warning}
             exp_annotations:
-              summary: Programs get errors from a mount. The log of the node has the cause.
+              summary: A program got an error from a mount. The log of the node has the cause.
               runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellvolumeerrors
   - interval: 1m
     input_series:
@@ -213,8 +214,8 @@ tests:
               runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellcrosszonetraffic
   - interval: 1m
     input_series:
-      - {series: 'shardwell_peer_slow_factor{instance="a",member="sick",cause="link"}', values: '9x20'}
-      - {series: 'shardwell_peer_slow_factor{instance="b",member="sick",cause="link"}', values: '9x20'}
+      - {series: 'shardwell_peer_slow_factor{instance="a",member="sick",cause="link"}', values: '9x9 stale 9x9'}
+      - {series: 'shardwell_peer_slow_factor{instance="b",member="sick",cause="link"}', values: '9x9 stale 9x9'}
       - {series: 'shardwell_peer_slow_factor{instance="a",member="recovered",cause="disk"}', values: '4x3 stale'}
     alert_rule_test:
       - {alertname: ShardwellMemberSlow, eval_time: 14m}
@@ -225,3 +226,16 @@ tests:
             exp_annotations:
               summary: sick is 9 times slower than the other members. Run shardwell doctor.
               runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellmemberslow
+  - interval: 1m
+    input_series:
+      - {series: 'shardwell_discarded_files_total{instance="bad"}', values: '_x20 1x20'}
+      - {series: 'process_start_time_seconds{instance="bad"}', values: '_x20 1190x20'}
+    alert_rule_test:
+      - {alertname: ShardwellSavesDiscarded, eval_time: 31m}
+      - alertname: ShardwellSavesDiscarded
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {instance: bad, severity: warning}
+            exp_annotations:
+              summary: Changes to a file were dropped after an error, a killed writer or a restart.
+              runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellsavesdiscarded

@@ -1,4 +1,8 @@
-# Prometheus alert rules. They assume one scrape job per cluster.
+# Prometheus alert rules. They assume one scrape job per cluster. `make e2e-alerts` fires each with a real fault.
+#
+# A rule for an event has no `for`, so that one event fires it. It also checks the whole count of a new process, because
+# increase() misses what precedes the first scrape. A rule whose `for` exceeds its window ignores bursts, which suits
+# only conditions that do no harm unless they last.
 groups:
   - name: shardwell
     rules:
@@ -14,7 +18,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: A volume cannot upload its saved files. The node's log has the cause.
+          summary: A volume cannot upload its saved files. Do not remove nodes or restart the job.
           runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwelluploadstuck
       - alert: ShardwellCloseWaiting
         expr: shardwell_waiting_closes > 0
@@ -23,11 +27,29 @@ groups:
           summary: 'A job waits to save {{ $labels.file }} ({{ $labels.cause }}): {{ $labels.remedy }}.'
           runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellclosewaiting
       - alert: ShardwellSavesDiscarded
-        expr: increase(shardwell_discarded_files_total[10m]) > 0
+        expr: |
+          increase(shardwell_discarded_files_total[10m]) > 0
+            or (shardwell_discarded_files_total > 0 and on (job, instance) time() - process_start_time_seconds < 600)
         labels: {severity: warning}
         annotations:
           summary: Changes to a file were dropped after an error, a killed writer or a restart.
           runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellsavesdiscarded
+      - alert: ShardwellDurabilityFallback
+        expr: |
+          increase(shardwell_durability_fallbacks_total[10m]) > 0
+            or (shardwell_durability_fallbacks_total > 0 and on (job, instance) time() - process_start_time_seconds < 600)
+        labels: {severity: warning}
+        annotations:
+          summary: Saves with peer durability waited for the bucket, because no peer took a second copy.
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwelldurabilityfallback
+      - alert: ShardwellPinnedDataEvicted
+        expr: |
+          increase(shardwell_cache_evicted_pinned_bytes_total[1h]) > 0
+            or (shardwell_cache_evicted_pinned_bytes_total > 0 and on (job, instance) time() - process_start_time_seconds < 600)
+        labels: {severity: warning}
+        annotations:
+          summary: A cache disk ran out of space and evicted pinned data, which must be downloaded again.
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellpinneddataevicted
       - alert: ShardwellNodeDown
         expr: up == 0 and on (job, instance) last_over_time(shardwell_mounts[1d])
         for: 5m
@@ -50,11 +72,21 @@ groups:
           summary: The node lost its keeper, so a daemon restart would break its mounts.
           runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellkeeperdisconnected
       - alert: ShardwellClusterSplit
-        expr: shardwell_ring_members < on (job) group_left count by (job) (shardwell_ring_members)
+        # The second comparison selects the smaller side, which is where the fault shows.
+        expr: |
+          shardwell_ring_members < on (job) group_left count by (job) (shardwell_ring_members)
+            <= on (job) group_left avg by (job) (shardwell_ring_members)
         for: 15m
-        labels: {severity: warning}
+        labels: {severity: warning, port: gossip}
         annotations:
-          summary: The node does not see all running members, so data is fetched more than once. Run shardwell doctor.
+          summary: "{{ $labels.instance }} has no gossip with other members, so data is fetched more than once."
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellclustersplit
+      - alert: ShardwellClusterSplit
+        expr: count by (job, member) (shardwell_peer_unreachable)
+        for: 5m
+        labels: {severity: warning, port: peer}
+        annotations:
+          summary: "The peer port of {{ $labels.member }} is unreachable from {{ $value }} of the nodes, so data is fetched more than once."
           runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellclustersplit
       - alert: ShardwellCrossZoneTraffic
         # Less than 1 MB/s costs too little to matter.
@@ -67,21 +99,33 @@ groups:
           summary: Over 5% of the data crosses zones, which clouds charge for. Check that each zone has owners that reach the origin.
           runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellcrosszonetraffic
       - alert: ShardwellMemberSlow
-        expr: max by (job, member) (shardwell_peer_slow_factor)
+        # An exclusion expires within 10 minutes. The window lasts until readers have found the member slow again.
+        expr: max by (job, member) (max_over_time(shardwell_peer_slow_factor[5m]))
         for: 15m
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.member }} is {{ $value }} times slower than the other members. Run shardwell doctor."
           runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellmemberslow
       - alert: ShardwellDiskUnhealthy
-        expr: shardwell_disk_state{state="normal"} == 0
+        expr: max without (state) (shardwell_disk_state{state="normal"}) == 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: A cache directory is unstable, read-only or down.
           runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwelldiskunhealthy
+      - alert: ShardwellDiskUnhealthy
+        expr: |
+          max without (state) (shardwell_disk_state{state="normal"}) == 0
+            and on (job, instance) shardwell_staging_unavailable == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: The node has no working cache disk, so saves fail and nothing more is cached.
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwelldiskunhealthy
       - alert: ShardwellCorruptBlocks
-        expr: increase(shardwell_corrupt_blocks_total[1h]) > 0
+        expr: |
+          increase(shardwell_corrupt_blocks_total[1h]) > 0
+            or (shardwell_corrupt_blocks_total > 0 and on (job, instance) time() - process_start_time_seconds < 600)
         labels: {severity: warning}
         annotations:
           summary: Blocks failed their checksums. Check the disks, memory and network.
@@ -94,6 +138,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: More than 10% of origin requests fail or are throttled.
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwelloriginerrors
+      - alert: ShardwellOriginErrors
+        expr: |
+          increase(shardwell_origin_credential_failures_total[10m]) > 0
+            or (shardwell_origin_credential_failures_total > 0 and on (job, instance) time() - process_start_time_seconds < 600)
+        labels: {severity: critical}
+        annotations:
+          summary: The node's own credentials are invalid, so it cannot read the origin.
           runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwelloriginerrors
       - alert: ShardwellOriginDown
         expr: shardwell_origin_buckets_down > 0
@@ -116,9 +168,9 @@ groups:
           summary: A job has waited for one resource for most of 30 minutes. Run shardwell status on its mount.
           runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwelljobwaiting
       - alert: ShardwellVolumeErrors
-        expr: rate(shardwell_volume_errors_total[5m]) > 0
-        for: 10m
+        # increase() would miss the errors that precede a mount's first scrape.
+        expr: shardwell_volume_error_age_seconds < 600
         labels: {severity: warning}
         annotations:
-          summary: Programs get errors from a mount. The log of the node has the cause.
+          summary: A program got an error from a mount. The log of the node has the cause.
           runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellvolumeerrors
