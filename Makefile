@@ -63,6 +63,11 @@ install: ## Install the built binaries and the mount(8) helper
 	mkdir -p $(DESTDIR)/sbin
 	ln -sf $(PREFIX)/bin/shardwell $(DESTDIR)/sbin/mount.shardwell
 
+uninstall: ## Remove what install has installed; configuration and caches stay
+	rm -f $(addprefix $(DESTDIR)$(PREFIX)/,bin/shardwell bin/shardwell-keeper share/doc/shardwell/LICENSES)
+	rm -f $(DESTDIR)/sbin/mount.shardwell
+	rmdir $(DESTDIR)$(PREFIX)/share/doc/shardwell 2>/dev/null || true
+
 CROSS_BUILD = for arch in $(ARCHES); do GOOS=linux GOARCH=$$arch $(BUILD) -o bin/linux-$$arch/ ./cmd/... || exit; done
 
 image: bin/LICENSES ## Build an OCI image archive in bin/ for ARCHES="amd64 arm64", without Docker
@@ -147,7 +152,7 @@ help: ## List the targets
 
 check: check-python ## Run the linters
 	$(LINT) run
-	go -C e2e vet -tags combinations,conformance,frameworks,kernels,overload,upgrade ./...
+	go -C e2e vet -tags alerts,combinations,conformance,frameworks,kernels,overload,upgrade ./...
 	go -C e2e/demo vet .
 	go -C e2e/kubernetes vet ./...
 
@@ -305,6 +310,12 @@ e2e-combinations: e2e-setup ## Run user tasks with every pair of settings; BASE=
 	$(if $(BASE),$(MAKE) $(abspath $(BASE_BIN)))
 	$(E2E_GO) -C e2e test -tags combinations -ldflags=-s -vet=off -count=1 -v -parallel 4 -timeout 30m ./combinations \
 		-cases '$(CASES)' $(if $(BASE),-base $(abspath $(BASE_BIN)))
+
+# The drills mostly wait for Prometheus, so several run at once.
+e2e-alerts: e2e-setup ## Fire every alert with a real fault and real Prometheus; DRILLS=REGEXP selects (needs root)
+	./e2e/alerts/setup
+	$(E2E_GO) -C e2e test -tags alerts -ldflags=-s -vet=off -count=1 -v -parallel 4 -timeout 30m ./alerts \
+		-run '/($(DRILLS))'
 
 e2e-package: export ARCH = $(shell go env GOARCH)
 e2e-package: build ## Install, upgrade and remove the deb in a temporary container with systemd (needs root)

@@ -1,0 +1,99 @@
+//go:build alerts
+
+package alerts
+
+import (
+	"encoding/json"
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/shardwell/shardwell/e2e/origin"
+)
+
+// compareSavings loads the dataset on each node in turn, so that the first load is cold. After each, every view must
+// agree with the origin's own count.
+func compareSavings(s *site) (repair func()) {
+	var dirs []string
+	for _, s.node = range s.Nodes {
+		s.mount("--verify-reads=always", "--prefetch=whole") // no passthrough, as without root
+		dirs = append(dirs, s.dir)
+	}
+	s.awaitScrapes()
+	start := time.Now()
+	s.awaitScrapes()
+	sent := func() float64 { return float64(s.Origin.Requests().Of(origin.OpGet).Bytes()) }
+	var read, statusSaved float64
+	for _, s.dir = range dirs {
+		// Like a model loader, the job reads the headers first. The rest is then cached before it is read.
+		headers := s.start("for f in DIR/*; do exec {fd}<$f; head -c 8 <&$fd; done; sleep inf")
+		s.await("the files are prefetched", func() bool { return sent() >= files*fileBytes })
+		s.awaitScrapes()
+		s.must(headers.Kill())
+		s.sh("md5sum DIR/*")
+		var status struct {
+			Total struct{ ReadBytes, SavedBytes float64 }
+		}
+		s.must(json.Unmarshal([]byte(s.sh("shardwell status DIR --json")), &status))
+		read += status.Total.ReadBytes
+		statusSaved += status.Total.SavedBytes
+		var page string
+		s.await("the console has counted the load", func() bool {
+			page = s.console()
+			return s.number(s.find(`of ([\d.]+ \w+) read in`, page)) > 0.95*read
+		})
+		s.awaitScrapes()
+		panels := s.queryDashboard(time.Since(start))
+		want := max(0, read-sent()) / read
+		for view, got := range map[string]float64{
+			"the savings in the status":         statusSaved / read,
+			"the console's savings":             s.number(s.find(`saved</dt><dd>(.*?)<`, page)) / read,
+			"the console's hit ratio":           s.number(s.find(`Hit ratio</dt><dd>(.*?)%`, page)) / 100,
+			"the dashboard's savings":           s.number(panels["Origin bytes saved"]) / read,
+			"the dashboard's hit ratio":         s.number(panels["Hit ratio"]),
+			"the dashboard's hit ratio per job": s.number(panels["Lowest hit ratios"]),
+		} {
+			s.t.Logf("%s: %.3f of %.0f bytes; by the origin's count %.3f", view, got, read, want)
+			if math.Abs(got-want) > 0.05 { // the console rounds, and Prometheus extrapolates by one scrape
+				s.t.Error("wrong:", view)
+			}
+		}
+	}
+	return noRepair
+}
+
+// queryDashboard runs every query over the given time, and returns a value of each panel by its title.
+func (s *site) queryDashboard(period time.Duration) map[string]string {
+	var dashboard struct {
+		Panels []struct {
+			Title   string
+			Targets []struct{ Expr string }
+		}
+	}
+	s.must(json.Unmarshal([]byte(readSource(s.t, "deploy/grafana/shardwell.json")), &dashboard))
+	window := fmt.Sprint(period.Milliseconds(), "ms")
+	variables := strings.NewReplacer("$node", ".*", "$namespace", ".*", "$dataset", ".*",
+		"$__range", window, "$__rate_interval", window)
+	values := make(map[string]string)
+	for _, panel := range dashboard.Panels {
+		for _, target := range panel.Targets {
+			samples := s.query(variables.Replace(target.Expr))
+			if len(samples) > 0 {
+				values[panel.Title] = fmt.Sprint(samples[0].Value[1])
+			} else if !strings.HasSuffix(target.Expr, "> 0") { // those show only problems
+				s.t.Errorf("the panel %q has no data", panel.Title)
+			}
+		}
+	}
+	return values
+}
+
+// number parses a number or a size.
+func (s *site) number(text string) float64 {
+	digits, unit, _ := strings.Cut(text, " ")
+	n, err := strconv.ParseFloat(digits, 64)
+	s.must(err)
+	return n * map[string]float64{"": 1, "B": 1, "KiB": 1 << 10, "MiB": 1 << 20}[unit]
+}
