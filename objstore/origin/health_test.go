@@ -280,3 +280,18 @@ func TestThrottlingIsNotDiagnosedAsSilence(t *testing.T) {
 		}
 	})
 }
+
+// A silent request ends in time for a peer to repeat it. If no peer can, it may still get a late answer.
+func TestSilentQueryEndsOnceCutOff(t *testing.T) {
+	for _, witnessErr := range []error{nil, errRefused} {
+		synctest.Test(t, func(t *testing.T) {
+			h := newTestHealth(t, time.Minute, replying(time.Hour, nil), replying(time.Millisecond, witnessErr))
+			err := monitored{health: h, bucket: testBucket}.query(t.Context(), func(ctx context.Context) error {
+				return backoff.Sleep(ctx, 50*time.Second)
+			})
+			if isRetried := objstore.ClassOf(err) == objstore.ClassTransient; isRetried != (witnessErr == nil) {
+				t.Errorf("the peers got %v, and the request %v", witnessErr, err)
+			}
+		})
+	}
+}
