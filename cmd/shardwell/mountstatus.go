@@ -131,9 +131,7 @@ func formatReport(dir string, r *report.MountStatus) string {
 		p = r.Total
 		line("Earlier", "%s", p.GetReason())
 	}
-	if p.GetAdvice() != "" {
-		line("Change", "%s", p.Advice)
-	}
+	line("Change", "%s", cmp.Or(p.GetAdvice(), "-"))
 	if r.LastError != "" {
 		line("Last error", "%s", r.LastError)
 	}
