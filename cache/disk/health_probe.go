@@ -84,3 +84,18 @@ func (d *Dir) probePassthrough() {
 	}
 	f.Release()
 }
+
+// Check tests a disk that may have failed while the cache was not using it. It repeats the test while that gives I/O
+// errors, so a dead disk is [Down] afterwards.
+func (d *Dir) Check() {
+	for range downPoints {
+		err := d.store.tryDisk()
+		if errors.Is(err, unix.EROFS) {
+			d.noteReadOnly()
+		}
+		if !errors.Is(err, unix.EIO) {
+			return
+		}
+		d.noteFailure()
+	}
+}

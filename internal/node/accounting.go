@@ -44,6 +44,20 @@ func (n *Node) accountedDrives() (list []accounting.Drive) {
 	return list
 }
 
+// checkDisksAfterFault tests the cache disks if a program has just got an error. Saves bypass the cache's record of
+// failures, so a node that only saves would otherwise call a dead disk normal.
+func (n *Node) checkDisksAfterFault() {
+	total := n.ledger.Total()
+	if age, failed := total.FaultAge(); !failed || age > 2*unsavedInterval {
+		return
+	}
+	for _, d := range n.disks.Dirs() {
+		if d.State() == disk.Normal || d.State() == disk.Unstable { // the others are probed anyway
+			d.Check()
+		}
+	}
+}
+
 // isOnDrive reports whether d is on any file system but tmpfs.
 func isOnDrive(d *disk.Dir) bool {
 	var st unix.Statfs_t

@@ -181,6 +181,7 @@ func (n *Node) tendStaging(ctx context.Context) {
 		n.log.Warn("cannot remove unused staging files", "error", err)
 	}
 	for ctx.Err() == nil {
+		n.checkDisksAfterFault()
 		_ = n.checkUnsaved() // logged, and shown in the status
 		_ = backoff.Sleep(ctx, unsavedInterval)
 	}
