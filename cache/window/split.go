@@ -10,7 +10,8 @@ const (
 	// trialTime exceeds maxBodyTime. It is short, because it multiplies the requests.
 	trialTime = 500 * time.Millisecond
 	// minSplitGain is how many times as fast as one response an object must arrive to be worth splitting its requests.
-	minSplitGain = 1.3
+	// It is well above 1, because the last node that splits gains at the expense of the others.
+	minSplitGain = 1.6
 	// splitPause is how long requests remain whole after a failed trial.
 	splitPause = time.Minute
 )
