@@ -331,7 +331,7 @@ func TestSecretChangesAndHealth(t *testing.T) {
 	f.setSecret("team", "outsider", "outsider-secret", "")
 	wantHealth(v, "INACCESSIBLE AccessDenied")
 	wantError(t, f.delete(v), codes.PermissionDenied, "")
-	_, err = f.snapshot("denied", v, class)
+	_, err = f.snapshot("denied", v, snapshotClass)
 	wantError(t, err, codes.PermissionDenied, "")
 	f.setSecret("team", o.AccessKey, o.SecretKey, "https://s3.example.com")
 	wantError(t, f.delete(v), codes.FailedPrecondition, "s3.example.com")
