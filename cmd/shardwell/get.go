@@ -22,7 +22,6 @@ import (
 	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/fuse/tree"
-	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset/warm/pattern"
 	"github.com/shardwell/shardwell/internal/objects"
@@ -179,27 +178,11 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	stop := g.progress(ctx)
 	defer stop()
 	err = g.copyTree(ctx, uri)
-	// If the listing failed, uri may still name a single object. Reading one needs no list permission, and its metadata
-	// may be cached during an outage.
-	mayBeObject := !strings.HasSuffix(uri, "/") && strings.Count(uri, "/") > 2
-	outage := g.allowStale && errors.Is(control.Classify(err), control.ErrUnreachable)
-	unlistable := mayBeObject && (outage || errors.Is(err, objstore.ErrPermission))
-	if g.selection != nil {
-		for _, target := range g.selection.Unmatched() {
-			missing := fmt.Errorf("%s: %w", printable.String(target), objstore.ErrNotExist)
-			if err == nil && g.failed < maxGetFailures {
-				missing = g.explainMissing(ctx, objstore.RootURI(uri)+target, missing)
-			}
-			g.fail(missing)
-		}
-		err = g.explainMissing(ctx, uri, err)
-	} else if g.found.Load() == 0 && g.failed == 0 &&
-		(err == nil || errors.Is(err, objstore.ErrNotExist) || unlistable) {
-		listErr := err
-		err = g.file(ctx, uri, "", path.Base(strings.TrimSuffix(uri, "/")), objects.Entry{})
-		if unlistable && errors.Is(err, objstore.ErrNotExist) {
-			err = listErr
-		}
+	switch {
+	case g.selection != nil:
+		err = g.reportUnmatched(ctx, uri, err)
+	case g.found.Load() == 0 && g.failed == 0:
+		err = g.trySingleObject(ctx, uri, err)
 	}
 	stop()
 	if err == nil {
@@ -213,14 +196,7 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 			time.Since(begin).Round(10*time.Millisecond))
 		return nil
 	}
-	err = errors.Join(g.failures...)
-	if more := g.failed - len(g.failures); more > 0 {
-		err = fmt.Errorf("%w; and %d more", err, more)
-	}
-	if g.files.Load() > 0 || len(g.links.targets) > 0 {
-		return partialError{err}
-	}
-	return err
+	return g.failure()
 }
 
 // openDestination creates and opens dir. It refuses a path through a symbolic link that is stored in a mount, because
