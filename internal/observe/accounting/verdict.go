@@ -130,11 +130,8 @@ func adviseOnExcess(c Counters, now Conditions) string {
 	return "nothing if the job has just started; otherwise mount with `--prefetch partial`, to fetch less ahead"
 }
 
-// judgeWaits applies this rule to the counters of a period. If processes waited for at least half of the
-// active time, the bottleneck is what they waited for longest. Otherwise it is the loader.
-//
-// The origin can also hold up a job that does not wait: if requests fail during an outage or a stuck upload,
-// or if the mount is idle and its saves still await upload.
+// judgeWaits returns the verdict on the counters of a period. The origin can hold up even a job that does not wait: if
+// requests fail during an outage or a stuck upload, or if the mount is idle and its saves still await upload.
 func judgeWaits(c Counters, now Conditions) (bottleneck, reason, advice string) {
 	switch {
 	case c.Errors > 0 && !now.OriginDownSince.IsZero():
@@ -147,6 +144,12 @@ func judgeWaits(c Counters, now Conditions) (bottleneck, reason, advice string) 
 	case c.Active < minActive:
 		return Idle, "the mount was hardly used", "nothing"
 	}
+	return explainWaits(c, now)
+}
+
+// explainWaits judges a mount that is in use. If processes waited for at least half of the active time, the bottleneck
+// is what they waited for longest. Otherwise it is the loader.
+func explainWaits(c Counters, now Conditions) (bottleneck, reason, advice string) {
 	share := c.waitShare()
 	reason = fmt.Sprintf("processes waited %.1fs of %.1fs (%.0f%%)", c.TotalWait().Seconds(), c.Active.Seconds(),
 		100*share)
@@ -167,7 +170,8 @@ func judgeWaits(c Counters, now Conditions) (bottleneck, reason, advice string) 
 		worst = explainDrive(c, now.drive)
 	}
 	waitsForNetwork := worst.cause == activity.Origin || worst.cause == activity.Peers
-	if waitsForNetwork && 2*c.Bytes[activity.FromOrigin] > c.ReadBytes() && time.Since(now.BusyForPeers) < time.Minute {
+	mostlyUncached := 2*c.Bytes[activity.FromOrigin] > c.ReadBytes()
+	if waitsForNetwork && mostlyUncached && time.Since(now.BusyForPeers) < time.Minute {
 		worst = busyLink
 	}
 	reason += ", mainly for " + worst.what
