@@ -152,7 +152,7 @@ help: ## List the targets
 
 check: check-python ## Run the linters
 	$(LINT) run
-	go -C e2e vet -tags alerts,combinations,conformance,frameworks,kernels,overload,upgrade ./...
+	go -C e2e vet -tags alerts,combinations,conformance,frameworks,kernels,month,overload,upgrade ./...
 	go -C e2e/demo vet .
 	go -C e2e/kubernetes vet ./...
 
@@ -308,7 +308,7 @@ e2e-overload: e2e-setup ## Check ten times that nodes beside 40 busy processes e
 # The cases mostly wait for their faults to end, so several run at once.
 e2e-combinations: e2e-setup ## Run user tasks with every pair of settings; BASE=COMMIT compares, CASES=REGEXP selects (needs root)
 	$(if $(BASE),$(MAKE) $(abspath $(BASE_BIN)))
-	$(E2E_GO) -C e2e test -tags combinations -ldflags=-s -vet=off -count=1 -v -parallel 4 -timeout 30m ./combinations \
+	$(E2E_GO) -C e2e test -tags combinations -ldflags=-s -vet=off -count=1 -v -parallel 4 -timeout 60m ./combinations \
 		-cases '$(CASES)' $(if $(BASE),-base $(abspath $(BASE_BIN)))
 
 # The drills mostly wait for Prometheus, so several run at once.
@@ -316,6 +316,9 @@ e2e-alerts: e2e-setup ## Fire every alert with a real fault and real Prometheus;
 	./e2e/alerts/setup
 	$(E2E_GO) -C e2e test -tags alerts -ldflags=-s -vet=off -count=1 -v -parallel 4 -timeout 30m ./alerts \
 		-run '/($(DRILLS))'
+
+e2e-month: e2e-setup ## Age four nodes with a month of jobs; MONTH_FLAGS="-days 5 -seed 2" varies it (needs root)
+	$(E2E_GO) -C e2e test -tags month -ldflags=-s -vet=off -count=1 -v -timeout 60m ./month $(MONTH_FLAGS)
 
 e2e-package: export ARCH = $(shell go env GOARCH)
 e2e-package: build ## Install, upgrade and remove the deb in a temporary container with systemd (needs root)

@@ -61,7 +61,7 @@ func resetInterruptForChildren() {
 // the test fails.
 func start(t *testing.T, opts cluster.Options) *cluster.Cluster {
 	t.Helper()
-	c, err := cluster.Start(opts)
+	c, err := startCluster(t, opts)
 	if c != nil {
 		t.Cleanup(func() {
 			if t.Failed() {
@@ -81,6 +81,23 @@ func start(t *testing.T, opts cluster.Options) *cluster.Cluster {
 		must(t, c.Origin.MakeBucket(t.Context(), bucket))
 	}
 	return c
+}
+
+// startCluster is cluster.Start. With E2E_FULL, it also fills the caches of a test that does not choose their size.
+func startCluster(t *testing.T, opts cluster.Options) (*cluster.Cluster, error) {
+	hasSize := opts.CacheSize != "" || opts.CacheSizes != nil
+	if os.Getenv("E2E_FULL") == "" || hasSize || opts.Nodes == 0 {
+		return cluster.Start(opts)
+	}
+	const cacheBytes = 160 << 20
+	old := t.TempDir()
+	opts.CacheSize = fmt.Sprint(cacheBytes)
+	opts.Flags = append([]string{"--origin-dir", old, "--memory", "128Mi", "--relay-reserve", "16Mi"}, opts.Flags...)
+	c, err := cluster.Start(opts)
+	if err != nil {
+		return c, err
+	}
+	return c, c.Fill(old, cacheBytes, false)
 }
 
 func must(t *testing.T, err error) {

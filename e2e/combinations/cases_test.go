@@ -18,6 +18,7 @@ const (
 	access
 	consistency
 	event
+	caches
 	dimensions
 )
 
@@ -29,7 +30,8 @@ var settings = [dimensions][]string{
 	originKind:  {"s3", "directory"},
 	access:      {"readonly", "bucket", "peer"}, // a task that saves uses bucket durability for that if it is readonly
 	consistency: {"auto", "ttl", "immutable", "open"},
-	event:       {"quiet", "upload", "restart", "pause", "outage"},
+	event:       {"quiet", "upload", "restart", "pause", "outage", "join", "drain"},
+	caches:      {"empty", "unused", "mounted"}, // or full of such data
 }
 
 // exceptions lists the combinations that must fail; see [combination.has].
@@ -41,6 +43,7 @@ var exceptions = []struct{ when, message, reason string }{
 	{"snapshot bucket|peer", `writable mount does not support snapshot`, "a snapshot never changes (S1)"},
 	{"snapshot ttl|open", `snapshot mount does not support consistency`, "a snapshot never changes (S1)"},
 	{"warmuri keyfile|secret s3", `warm-ups use the node's`, "the nodes warm a URI with their own keys"},
+	{"warmdir mounted", `does not fit`, "only an administrator's --force evicts data in use (W2)"},
 }
 
 // A combination has one value for each dimension.
@@ -109,7 +112,8 @@ func generate() (cases []combination) {
 	all := everyCombination()
 	byRefusals := make(map[int][]combination)
 	for _, c := range all {
-		if slices.Equal(c[wayIn:event], all[0][wayIn:event]) {
+		// Full caches matter most when data moves. The pairs below combine them with the other events.
+		if slices.Equal(c[wayIn:event], all[0][wayIn:event]) && c.has("empty|quiet|join|drain") {
 			add(c)
 		}
 		n := len(c.refusals())

@@ -114,7 +114,9 @@ func try(t *testing.T, c combination, binary, want string) outcome {
 	s.do(s.checkEncryption)
 	// Hedges, and the number of arrivals that get prefetched, depend on the speed of the machine.
 	counts := func(r origin.Request) bool { return r.Op != origin.OpGet || !isArrival(r) }
-	return outcome{judge(c, s.result, want), s.Origin.Requests().WithoutHedges().Where(counts), s.Logs(15)}
+	cost := s.Origin.Requests().WithoutHedges().Where(counts)
+	s.do(func() error { return s.checkDownloads(cost) })
+	return outcome{judge(c, s.result, want), cost, s.Logs(15)}
 }
 
 func judge(c combination, got result, want string) error {

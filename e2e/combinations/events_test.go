@@ -108,6 +108,10 @@ func (s *site) beginFault() (end func() error, err error) {
 	switch {
 	case s.has("restart"):
 		return func() error { return errors.Join(first.Start(), s.WaitMembers(2)) }, first.Crash()
+	case s.has("join"):
+		return func() error { return s.WaitMembers(3) }, s.Nodes[2].Start()
+	case s.has("drain"):
+		return s.drain, nil
 	case s.has("pause"):
 		end = func() error { // the shell thaws the disks even if the test is interrupted
 			return sh(`trap "" INT TERM; sleep $1; fsfreeze -u "$2"; fsfreeze -u "$3"`,
@@ -118,6 +122,17 @@ func (s *site) beginFault() (end func() error, err error) {
 		return afterFaultTime(func() error { return s.server.Set(faulty.None, 0) }), s.server.Set(faulty.Hang, 1)
 	}
 	return afterFaultTime(s.Origin.Resume), s.Origin.Stop()
+}
+
+// drain removes the third node.
+func (s *site) drain() error {
+	result, err := s.Nodes[2].Run("drain")
+	lacksRoom := s.has("mounted") && result.Code == 3 // two nodes cannot hold what has filled three
+	if err != nil && !lacksRoom {
+		return err
+	}
+	_, err = s.Nodes[2].Proc.Wait(stepTimeout)
+	return errors.Join(err, s.WaitMembers(2))
 }
 
 func afterFaultTime(f func() error) func() error {

@@ -27,7 +27,8 @@ const (
 	secretKey = "secret-of-all-users"
 )
 
-// A site is a cluster of two nodes that is set up for one combination. It implements place.
+// A site is a cluster that is set up for one combination. Tasks run on two nodes, and a third may join or drain. It
+// implements place.
 type site struct {
 	result
 	combination
@@ -39,6 +40,8 @@ type site struct {
 	drivers []*csi.Driver
 	put     func(name string, data []byte) error // adds a file to the dataset at the origin
 	serial  int
+
+	filledBytes map[*cage.Process]int64 // what each daemon had read from an origin before the task
 }
 
 // start starts the cluster with the given binary, or with the one under test. The caller must call close.
@@ -63,9 +66,16 @@ func (s *site) start(binary string) {
 	keys := "[default]\naws_access_key_id = tenant\naws_secret_access_key = " + secretKey
 	must(s.t, os.WriteFile(s.path("keys"), []byte(keys), 0o600))
 	must(s.t, os.Symlink(s.Tools.Shardwell, s.path("mount.shardwell")))
-	for range 2 {
-		n, err := s.NewNode(flags...)
-		must(s.t, err)
+	old := s.newDir()
+	if !s.has("empty") { // little memory makes the nodes depend on their disks
+		flags = append(flags, "--origin-dir", old, "--memory", "64Mi", "--relay-reserve", "4Mi")
+	}
+	count := 2
+	if s.has("drain") {
+		count++
+	}
+	for range count {
+		n := s.newNode(flags)
 		if s.has("pause") {
 			must(s.t, sh(`mkfs.ext4 -q "$1.img" 256M && mount -o loop "$1.img" "$1"`, n.CacheDir))
 		}
@@ -76,7 +86,23 @@ func (s *site) start(binary string) {
 			s.drivers = append(s.drivers, driver)
 		}
 	}
-	must(s.t, s.WaitMembers(2))
+	must(s.t, s.WaitMembers(count))
+	if !s.has("empty") {
+		s.fillCaches(old)
+	}
+	if s.has("join") {
+		s.newNode(flags)
+	}
+}
+
+// newNode adds a node without starting it.
+func (s *site) newNode(flags []string) *cluster.Node {
+	n, err := s.NewNode(flags...)
+	must(s.t, err)
+	if !s.has("empty") {
+		n.CacheSize = fmt.Sprint(smallCacheBytes)
+	}
+	return n
 }
 
 func (s *site) close() {
@@ -268,11 +294,14 @@ func (s *site) get() string {
 }
 
 func (s *site) warm(dir string) {
-	if dir == "" && s.has("keyfile") { // warm has no flag for it
-		s.run(0, "env", "SHARDWELL_CREDENTIALS_FILE="+s.path("keys"), s.Tools.Shardwell, "warm", s.uri()+"/")
-		return
+	args := []string{s.Tools.Shardwell, "warm", cmp.Or(dir, s.uri()+"/")}
+	if dir == "" && s.has("mounted") {
+		args = append(args, "--force")
 	}
-	s.shardwell(0, nil, "warm", cmp.Or(dir, s.uri()+"/"))
+	if dir == "" && s.has("keyfile") { // warm has no flag for it
+		args = append([]string{"env", "SHARDWELL_CREDENTIALS_FILE=" + s.path("keys")}, args...)
+	}
+	s.run(0, args...)
 }
 
 func (s *site) sync(dir string) { s.shardwell(0, nil, "sync", dir) }
@@ -280,6 +309,9 @@ func (s *site) sync(dir string) { s.shardwell(0, nil, "sync", dir) }
 func (s *site) cached(step func()) {
 	start := time.Now()
 	step()
+	if s.has("mounted drain") { // the drain has reported that it lost data
+		return
+	}
 	s.do(func() error {
 		for _, r := range s.Origin.Requests().Of(origin.OpGet) {
 			if r.At.After(start) && strings.HasPrefix(r.Key, "set/work/") && !isArrival(r) {

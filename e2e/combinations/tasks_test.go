@@ -123,29 +123,48 @@ with open("stats.json", "w") as first, open(sys.argv[1] + "/stats.json", "w") as
 	loadHub = `cd work/models--org--name; cd "snapshots/$(cat refs/main)"; cksum config.json onnx/model.onnx`
 )
 
+// reads says how many copies of its data a task may download if nothing disturbs it.
+type reads struct {
+	bytes   int64   // of one copy
+	cold    float64 // if the caches have room, or can make it
+	crowded float64 // if they are full of data in use
+}
+
+// read returns the bounds for a task that reads its files in several passes.
+func (s shape) read(passes float64) reads {
+	return reads{bytes: int64(s.dirs*s.files) * s.bytes, cold: 1, crowded: passes}
+}
+
+// saved is for a task that reads only what it has written, which enters even a full cache.
+var saved = reads{bytes: 2_000_000}
+
+// tiny is for a task whose files are smaller than the records that the nodes keep at the origin.
+var tiny = reads{bytes: 100_000, cold: 1, crowded: 1}
+
 var tasks = map[string]struct {
-	data shape
-	run  func(p place)
+	data  shape
+	reads reads
+	run   func(p place)
 }{
-	"shards": {shards, func(p place) {
+	"shards": {shards, shards.read(2), func(p place) {
 		dir := p.reader(0)
 		p.during(func() { p.shell(dir, epoch) })
 		p.shell(p.reader(1), epoch)
 	}},
-	"images": {images, func(p place) {
+	"images": {images, images.read(1), func(p place) {
 		dir := p.reader(0)
 		p.during(func() {
 			p.shell(dir, walk)
 			p.shell(dir, epoch)
 		})
 	}},
-	"resume": {readme, func(p place) {
+	"resume": {readme, saved, func(p place) {
 		dir := p.writer(0)
 		p.during(func() { p.shell(dir, save) })
 		p.shell(p.reader(1), resume)
 		p.sync(dir)
 	}},
-	"latest": {readme, func(p place) { // the nodes have the option sse; see [site.checkEncryption]
+	"latest": {readme, tiny, func(p place) { // the nodes have the option sse; see [site.checkEncryption]
 		dir := p.writer(0)
 		p.during(func() { p.shell(dir, overwrite) })
 		p.sync(dir)
@@ -154,7 +173,7 @@ var tasks = map[string]struct {
 			p.shell(p.viewer(node), "cd work; stat -c %s latest.txt; cat latest.txt model.pt")
 		}
 	}},
-	"labels": {readme, func(p place) {
+	"labels": {readme, tiny, func(p place) {
 		dir := p.writer(0)
 		other := p.writer(1)
 		p.during(func() { p.shell(dir, fillClasses+other) })
@@ -162,7 +181,7 @@ var tasks = map[string]struct {
 		p.shell(p.viewer(1), listClasses)
 		p.shell(p.get(), listClasses)
 	}},
-	"markers": {commits, func(p place) {
+	"markers": {commits, tiny, func(p place) {
 		dir := p.reader(0)
 		p.upload("parts/000249")
 		p.shell(dir, settle+"; ls parts")
@@ -171,28 +190,28 @@ var tasks = map[string]struct {
 		p.refresh()
 		p.during(func() { p.shell(dir, "ls work/class-00 | grep 000250; cat parts/000250") })
 	}},
-	"hub": {readme, func(p place) {
+	"hub": {readme, saved, func(p place) {
 		dir := p.writer(0)
 		p.during(func() { p.shell(dir, fillHub) })
 		p.shell(p.reader(1), loadHub)
 		p.sync(dir)
 		p.shell(p.get(), loadHub)
 	}},
-	"warmdir": {shards, func(p place) {
+	"warmdir": {shards, shards.read(1), func(p place) {
 		dir := p.reader(0)
 		p.during(func() { p.warm(dir) })
 		p.cached(func() { p.shell(p.reader(1), epoch) })
 	}},
-	"warmuri": {shards, func(p place) {
+	"warmuri": {shards, shards.read(1), func(p place) {
 		p.during(func() { p.warm("") })
 		p.cached(func() { p.shell(p.reader(1), epoch) })
 	}},
-	"get": {shards, func(p place) {
+	"get": {shards, shards.read(2), func(p place) {
 		dir := p.reader(0)
 		p.during(func() { p.shell(p.get(), epoch) })
 		p.shell(dir, epoch)
 	}},
-	"snapshot": {shards, func(p place) {
+	"snapshot": {shards, shards.read(1), func(p place) {
 		dir := p.snapshot()
 		p.during(func() { p.shell(dir, epoch+"; ls -R work") })
 	}},

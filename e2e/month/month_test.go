@@ -1,0 +1,174 @@
+//go:build month
+
+package month
+
+import (
+	"flag"
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"testing"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shardwell/shardwell/e2e/origin"
+)
+
+var (
+	days   = flag.Int("days", fullMonth, "the length of the history")
+	seed   = flag.Uint64("seed", 1, "selects the history")
+	binary = flag.String("binary", "", "test this `program` instead of the current build")
+)
+
+const (
+	fullMonth    = 30
+	dayLength    = 20 * time.Second // at least; also the value of --protect-for
+	restartGrace = 10 * time.Second
+	pinDeadline  = time.Minute // from the end of an event
+
+	minTurnover  = 20 // new data in a full month, as a multiple of the cache
+	maxCostRatio = 1.1
+)
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestMonth(t *testing.T) {
+	t.Log("seed", *seed)
+	s := newSite(t, rand.New(rand.NewPCG(*seed, 0)))
+	s.put("pinned/index/", 1001, 10) // so that the listing has two pages
+	s.renewPin(0)
+	first := s.fixedTasks("first/")
+	var order []int
+	for day := 1; day <= *days; day++ {
+		if len(order) == 0 {
+			order = s.rng.Perm(len(events))
+		}
+		s.runDay(day, events[order[0]])
+		order = order[1:]
+	}
+	time.Sleep(dayLength) // all protection expires
+	last := s.fixedTasks("last/")
+
+	if float64(last.Bytes()) > maxCostRatio*float64(first.Bytes()) || float64(len(last)) > maxCostRatio*float64(len(first)) {
+		t.Errorf("the fixed tasks cost over %v times as much at the end", maxCostRatio)
+	}
+	t.Logf("fixed tasks: %d requests and %.1f MiB at the start, %d and %.1f MiB at the end",
+		len(first), inMiB(first.Bytes()), len(last), inMiB(last.Bytes()))
+	turnover := float64(s.createdBytes) / (nodes * cacheBytes)
+	t.Logf("the origin sent %.0f MiB; jobs read %.0f MiB; one copy of each file is %.0f MiB, or %.1f times the cache",
+		inMiB(s.Origin.Requests().Bytes()), inMiB(s.readBytes.Load()), inMiB(s.createdBytes), turnover)
+	if *days >= fullMonth && turnover < minTurnover {
+		t.Errorf("less than %d times the cache has passed through it", minTurnover)
+	}
+}
+
+func inMiB(bytes int64) float64 { return float64(bytes) / mib }
+
+// fixedTasks runs every job on new data, all of which fits in the cache together, and returns the cost.
+func (s *site) fixedTasks(dir string) (all origin.Requests) {
+	for _, job := range jobs {
+		cost := s.costOf(func() { job.run(s, dir+job.name+"/") })
+		s.t.Logf("%s%s: %v", dir, job.name, cost)
+		all = append(all, cost...)
+	}
+	return all
+}
+
+// costOf returns the origin requests during step, except those that only a busy machine causes.
+func (s *site) costOf(step func()) origin.Requests {
+	start := time.Now()
+	step()
+	return s.Origin.Requests().Where(func(r origin.Request) bool { return r.At.After(start) && !r.Test }).WithoutHedges()
+}
+
+func (s *site) runDay(day int, e event) {
+	evening := time.After(dayLength)
+	dir := fmt.Sprintf("day-%02d/", day)
+	s.renewPin(day)
+	for _, i := range s.rng.Perm(len(jobs)) {
+		if !jobs[i].needsRoom {
+			jobs[i].run(s, dir+jobs[i].name+"/")
+		}
+	}
+	// A stream presses on the caches during the event. Events spare its node, which is also the seed of the others.
+	shards := s.put(dir+"stream/", 32, 2*mib)
+	mount := s.live[0].reader
+	var stream errgroup.Group
+	stream.Go(func() error { return s.read(mount, shards...) })
+	var waited time.Duration
+	cost := s.costOf(func() {
+		e.run(s, s.live[1+s.rng.IntN(nodes-1)])
+		must(s.t, stream.Wait())
+		waited = s.awaitPin()
+	})
+	reloaded := cost.Where(func(r origin.Request) bool { return strings.HasPrefix(r.Key, "pinned/") }).Bytes()
+	s.t.Logf("day %d, %s: waited %.0f s for the pin, of which %d bytes were downloaded again", day, e.name, waited.Seconds(), reloaded)
+	if reloaded > 0 && !e.losesData {
+		s.t.Errorf("day %d: the %s has lost pinned data", day, e.name)
+	}
+	must(s.t, s.read(mount, s.pinned...))
+	<-evening
+}
+
+// renewPin replaces the pinned data of the previous day.
+func (s *site) renewPin(day int) {
+	for _, f := range s.pinned {
+		must(s.t, s.Origin.Delete(s.t.Context(), bucket, f.key))
+	}
+	s.pinned = s.put(fmt.Sprintf("pinned/day-%02d/", day), 8, 3*mib)
+	s.command(s.anyNode(), "warm", "--pin", "--force", root+"pinned/")
+}
+
+// awaitPin returns how long it took until every pinned byte was on its owner.
+func (s *site) awaitPin() time.Duration {
+	for start := time.Now(); ; time.Sleep(2 * time.Second) {
+		_, err := s.live[0].Run("warm", "--check", root+"pinned/")
+		if err == nil {
+			return time.Since(start)
+		}
+		if time.Since(start) > pinDeadline {
+			s.t.Errorf("the pin is incomplete after %v: %v", pinDeadline, err)
+			return pinDeadline
+		}
+	}
+}
+
+// An event happens to one node, and leaves the cluster at its usual size.
+type event struct {
+	name      string
+	losesData bool
+	run       func(s *site, n *node)
+}
+
+var events = []event{
+	{name: "restart", run: func(s *site, n *node) {
+		must(s.t, n.Stop())
+		must(s.t, n.Start())
+		must(s.t, s.WaitMembers(nodes))
+	}},
+	{name: "crash", run: func(s *site, n *node) {
+		must(s.t, n.Crash())
+		must(s.t, n.Start())
+		must(s.t, s.WaitMembers(nodes))
+	}},
+	{name: "join and drain", run: func(s *site, n *node) {
+		s.join()
+		s.awaitPin()
+		s.drain(n)
+	}},
+	{name: "drain and join", run: func(s *site, n *node) {
+		s.drain(n)
+		s.awaitPin()
+		s.join()
+	}},
+	{name: "loss and join", losesData: true, run: func(s *site, n *node) {
+		s.remove(n)
+		s.join()
+	}},
+}
