@@ -25,6 +25,9 @@ const (
 func (f *File) Store(run []chunk.Block, a evict.Arrival, direct bool) (err error) {
 	f.noteArrival(a)
 	class, copied := f.classify(run[0].Index)
+	if class == evict.Copy && a.Cause == evict.Save {
+		return f.storeSavedCopy(run)
+	}
 	if copied || class == evict.NoStore {
 		if direct {
 			return f.PutDirect(run)
@@ -46,6 +49,30 @@ func (f *File) Store(run []chunk.Block, a evict.Arrival, direct bool) (err error
 		run = run[len(batch):]
 	}
 	return err
+}
+
+// storeSavedCopy stores blocks that a program has saved here and that their owner has yet to fetch. Unlike a reader's
+// copy, they are nowhere else in the cache, so they wait for the eviction of other copies and then of unused data.
+func (f *File) storeSavedCopy(run []chunk.Block) error {
+	d := f.d
+	ctx, cancel := context.WithTimeout(context.Background(), maxRoomWait)
+	defer cancel()
+	reserve := func(want usage) (reject *RejectError) {
+		try := func() bool {
+			reject = d.reserveFree(evict.Copy)(want)
+			return reject == nil
+		}
+		if !d.reclaimer.await(ctx, request{wanted: want.total}, try) {
+			unused := evict.Demand{UpTo: evict.Idle, Expiry: d.expiry()}
+			d.reclaimer.await(ctx, request{Demand: unused, wanted: want.total, exact: true, besideCopies: true}, try)
+		}
+		return reject
+	}
+	n := batchLen(f, run)
+	if n > 0 && f.putBatch(run[:n], evict.Copy, true, reserve, (*blockFile).writeBuffered) == nil {
+		run = run[n:]
+	}
+	return f.PutRun(run)
 }
 
 // nextBatch returns the leading blocks of run that can be written together, and their common past.

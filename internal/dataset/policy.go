@@ -34,9 +34,16 @@ type Policy struct {
 
 var _ disk.Policy = (*Policy)(nil)
 
-// Owns implements [disk.Policy]. It reports whether this node is the owner or a replica holder of the block's chunk.
+// Owns implements [disk.Policy]. It reports whether the block's chunk is assigned to this node, or this node stands in
+// for its stopped owner. Either way, the node may have the zone's only copy.
 func (p *Policy) Owns(obj chunk.Object, id chunk.ObjectID, block uint32) bool {
 	index := p.Layout.ChunkOf(block)
+	acting := p.Layout.Table().Acting(p.Layout.Key(obj, id, index))
+	return (acting != nil && acting.ID == p.Self) || p.IsAssigned(obj, id, index)
+}
+
+// IsAssigned reports whether this node is the owner or a replica holder of a chunk.
+func (p *Policy) IsAssigned(obj chunk.Object, id chunk.ObjectID, index uint32) bool {
 	return p.isPrimary(obj, id, index) || p.hasFullCopy(obj) ||
 		slices.Contains(p.ReplicaHolders(obj, id, index), p.Self)
 }

@@ -49,7 +49,10 @@ func (r *Restorer) Run(ctx context.Context) {
 		previousTable, previousDisks := table, disks
 		table = r.Cache.Policy.Layout.Table()
 		disks = r.diskState()
-		grown = grown || ownsMore(previousTable, table, r.Cache.Policy.Self)
+		if ownsMore(previousTable, table, r.Cache.Policy.Self) {
+			grown = true
+			notBefore = time.Time{} // the pause is for a disk that stays full or keeps failing
+		}
 		damaged = damaged || disks != previousDisks
 		start := time.Now()
 		due := damaged || (grown && start.After(settled))
@@ -156,12 +159,13 @@ func (r *Restorer) missing(obj chunk.Object) []uint32 {
 	policy := r.Cache.Policy
 	id := obj.ID()
 	owned := slices.DeleteFunc(policy.Layout.AllChunks(obj), func(index uint32) bool {
-		return !policy.Owns(obj, id, index*policy.Layout.BlocksPerChunk())
+		return !policy.IsAssigned(obj, id, index)
 	})
 	if class, _ := policy.Classify(obj, id); class != evict.Pinned || len(owned) == 0 {
 		return nil
 	}
-	missing, _ := r.Cache.Missing(obj, owned) // all of them after an error
+	r.Cache.Keep(obj, evict.Arrival{Cause: evict.Move}) // a reader's copy would remain the first to be evicted
+	missing, _ := r.Cache.Missing(obj, owned)           // all of them after an error
 	return missing
 }
 
@@ -172,7 +176,8 @@ func (r *Restorer) fetch(ctx context.Context, items []pull.Item) error {
 	err := r.Pull.Call(ctx, r.Cache.Policy.Self, pull.Request{Op: pull.Move, Items: items}, func(p pull.Progress) {
 		r.RestoredBytes.Add(p.FetchedBytes)
 		for _, result := range p.Results {
-			if result.Reason != "" && !result.Reason.Permanent() {
+			reassigned := result.Reason == pull.NotCached
+			if result.Reason != "" && !reassigned && !result.Reason.Permanent() {
 				failure = errors.New(string(result.Reason))
 			}
 		}

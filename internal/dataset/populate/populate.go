@@ -11,8 +11,11 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"sync/atomic"
 	"time"
 
+	lru "github.com/hashicorp/golang-lru/v2"
+	"github.com/hashicorp/golang-lru/v2/simplelru"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/cache"
@@ -31,6 +34,8 @@ const (
 	pullTimeout = 5 * time.Second
 	// maxQueuedChunks covers a node's part of a large checkpoint. Further chunks stay on this node only.
 	maxQueuedChunks = 1 << 16
+	// maxRecentSaves covers the files that a node saves before a program renames their directory.
+	maxRecentSaves = 4096
 )
 
 // A Populator caches newly written objects and offers their chunks to the holders. It is safe for concurrent use.
@@ -41,7 +46,8 @@ type Populator struct {
 	log    *slog.Logger
 	offers int
 	queue  chan *queuedChunk
-	send   sendFunc // offerNow or enqueue
+	send   sendFunc                                     // offerNow or enqueue
+	saved  simplelru.LRUCache[chunk.ObjectID, struct{}] // recently populated objects; safe for concurrent use
 }
 
 type sendFunc func(ctx context.Context, obj chunk.Object, index uint32) error
@@ -57,6 +63,7 @@ func New(puller *pull.Service, store *dataset.Store, offers int, log *slog.Logge
 	queue := make(chan *queuedChunk, maxQueuedChunks)
 	p := &Populator{pull: puller, store: store, layout: store.Policy.Layout, log: log, offers: offers, queue: queue}
 	p.send = p.offerNow
+	p.saved, _ = lru.New[chunk.ObjectID, struct{}](maxRecentSaves) // fails only for an invalid size
 	return p
 }
 
@@ -105,27 +112,46 @@ func (p *Populator) Insert(ctx context.Context, obj chunk.Object, content io.Rea
 
 // Populate caches content, which must be the bytes of obj, on this node, and offers each chunk to its holders.
 func (p *Populator) Populate(ctx context.Context, obj chunk.Object, content io.ReaderAt) {
+	p.saved.Add(obj.ID(), struct{}{})
 	p.populate(ctx, obj, content, func(chunk.Span) bool { return true }, p.send)
 }
 
 // Copy caches the destination object after a copy or rename at the origin. It takes the data from this node's cached
-// chunks of the source object, and skips the chunks that are not cached.
+// chunks of the source object. A full cache soon evicts its copy of a file that it has saved, so for such a file, Copy
+// also asks the holders. It skips all other chunks.
 func (p *Populator) Copy(ctx context.Context, from, to chunk.Object) {
-	if f, err := p.open(from); err == nil {
-		defer f.Close()
-		p.populate(ctx, to, cachedContent{ctx, f}, f.Holds, p.send)
+	f, err := p.open(from)
+	if err != nil {
+		return // the cache is closed
 	}
+	defer f.Close()
+	savedHere := p.saved.Contains(from.ID())
+	if savedHere {
+		p.saved.Add(to.ID(), struct{}{})
+	}
+	content := &cachedContent{ctx: ctx, file: f}
+	available := func(span chunk.Span) bool { return f.Holds(span) || (savedHere && !content.failed.Load()) }
+	p.populate(ctx, to, content, available, p.send)
 }
 
 // Drop tells all members that obj has been overwritten or deleted, so that they remove it from their caches.
 func (p *Populator) Drop(obj chunk.Object) { p.store.Policy.Stale.Add([]chunk.Object{obj}) }
 
 type cachedContent struct {
-	ctx  context.Context
-	file *cache.File
+	ctx    context.Context
+	file   *cache.File
+	failed atomic.Bool // a rename waits for a sick holder only once
 }
 
-func (c cachedContent) ReadAt(p []byte, off int64) (int, error) { return c.file.ReadAt(c.ctx, p, off) }
+func (c *cachedContent) ReadAt(p []byte, off int64) (int, error) {
+	ctx, cancel := context.WithTimeout(c.ctx, pullTimeout)
+	defer cancel()
+	n, err := c.file.ReadAt(ctx, p, off)
+	if n < len(p) {
+		c.failed.Store(true)
+	}
+	return n, err
+}
 
 // populate inserts the available chunks and passes them to send, which may be nil.
 func (p *Populator) populate(

@@ -175,11 +175,7 @@ func (f *fetcher) survey(ctx context.Context) (stored []bool, forget func()) {
 
 // holds reports whether this member's view makes it responsible for a chunk.
 func (f *fetcher) holds(obj chunk.Object, id chunk.ObjectID, index uint32) bool {
-	policy := f.cfg.Policy
-	if policy.Owns(obj, id, index*f.layout.BlocksPerChunk()) {
-		return true
-	}
-	return slices.Contains(dataset.LiveHolders(f.layout.Table(), f.layout.Key(obj, id, index), 1), policy.Self)
+	return f.cfg.Policy.Owns(obj, id, index*f.layout.BlocksPerChunk())
 }
 
 func (f *fetcher) holdsAll(item int) bool {
