@@ -175,3 +175,17 @@ func TestHistoryHoldsRecentRates(t *testing.T) {
 		}
 	})
 }
+
+func TestNodesSampleAtTheSameTime(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var nodes [2]history
+		for i := range nodes {
+			go nodes[i].record(t.Context(), func() *report.Rates { return new(report.Rates) })
+			time.Sleep(2 * time.Second)
+		}
+		time.Sleep(2 * time.Second)
+		if a, b := len(nodes[0].list()), len(nodes[1].list()); a != 1 || b != 1 {
+			t.Errorf("the nodes have %d and %d samples, want one each", a, b)
+		}
+	})
+}

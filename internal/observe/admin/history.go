@@ -39,17 +39,20 @@ type history struct {
 	samples []*report.Rates // newest first; replaced, never modified
 }
 
+// record ends each sample at a multiple of the interval, as all nodes do. A sum over the cluster would otherwise have
+// one node's reads before it has the downloads that another made for them, and show those bytes as saved.
 func (h *history) record(ctx context.Context, totals func() *report.Rates) {
+	before := totals()
 	for {
-		start := time.Now()
-		before := totals()
-		if backoff.Sleep(ctx, report.SampleInterval) != nil {
+		end := time.Now().Round(report.SampleInterval).Add(report.SampleInterval)
+		if backoff.Sleep(ctx, time.Until(end)) != nil {
 			return
 		}
 		growth := totals()
 		growth.Add(before, -1)
+		before.Add(growth, 1)
 		sample := new(report.Rates)
-		sample.Add(growth, 1/time.Since(start).Seconds())
+		sample.Add(growth, 1/report.SampleInterval.Seconds()) // even for a late sample, so that sums are exact
 		h.mu.Lock()
 		h.samples = append([]*report.Rates{sample}, first(h.samples, report.HistorySamples-1)...)
 		h.mu.Unlock()
