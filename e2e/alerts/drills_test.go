@@ -103,7 +103,12 @@ var drills = map[string]drill{
 		names:   `allow the gossip port`,
 		fault: func(s *site) func() {
 			s.node = s.Nodes[2]
-			return s.block("th dport 7946", "th sport 7946")
+			repair := s.block("th dport 7946", "th sport 7946")
+			// The daemon's timers are not sped up. It needs about a minute, where the real alert allows fifteen.
+			s.await("the node has retried its seeds", func() bool {
+				return strings.Contains(s.sh("shardwell status"), "joined none")
+			})
+			return repair
 		},
 	},
 	"outage": {
