@@ -283,7 +283,7 @@ func (g *getter) readDir(ctx context.Context, uri, prefix string) ([]tree.Entry,
 		}
 		return ctx.Err()
 	})
-	isEmptyDir := errors.Is(err, objstore.ErrNotExist) && prefix != "" && strings.HasPrefix(uri, "file://")
+	isEmptyDir := errors.Is(err, objstore.ErrNotExist) && prefix != "" && g.keepsEmptyDir(ctx, base+prefix)
 	if err != nil && !isEmptyDir {
 		return nil, err
 	}

@@ -256,14 +256,35 @@ func (l *linker) removeLink(name string) error {
 	return l.root.Remove(name)
 }
 
-// isGone reports whether the origin confirms that it has no file at or below destination, and that a chain of links
-// still leads there.
-func (g *getter) isGone(ctx context.Context, base, destination string, chain []string) bool {
+// uncachedOptions returns the options for a request that the origin must answer, or the snapshot if there is one.
+func (g *getter) uncachedOptions() map[string]string {
 	options := make(map[string]string)
 	maps.Copy(options, g.options)
 	if options["snapshot"] == "" {
 		options["consistency"] = "open"
 	}
+	return options
+}
+
+// keepsEmptyDir reports whether a directory that has turned out to be empty is still there, and so has not been moved
+// away during the copy. Some servers go on listing a directory that holds only delete markers.
+func (g *getter) keepsEmptyDir(ctx context.Context, uri string) bool {
+	if strings.HasPrefix(uri, "file://") {
+		return true
+	}
+	listed := false
+	req := objects.ListRequest{URI: strings.TrimSuffix(uri, "/"), Options: g.uncachedOptions(), RefuseStale: true}
+	err := g.from.List(ctx, req, func(e objects.Entry) error {
+		listed = listed || e.Name == path.Base(uri)+"/"
+		return nil
+	})
+	return err == nil && listed
+}
+
+// isGone reports whether the origin confirms that it has no file at or below destination, and that a chain of links
+// still leads there.
+func (g *getter) isGone(ctx context.Context, base, destination string, chain []string) bool {
+	options := g.uncachedOptions()
 	exists := func(objects.Entry) error { return os.ErrExist }
 	discard := func([]byte) error { return nil }
 	read := objects.ReadRequest{URI: base + destination, Options: options, RefuseStale: true}

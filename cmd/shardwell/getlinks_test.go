@@ -233,3 +233,25 @@ func TestGetSkipsNoLinkWithoutConfirmation(t *testing.T) {
 		}
 	}
 }
+
+// An emptiedSource lists the empty directory 100 for the given URIs.
+type emptiedSource struct {
+	fakeSource
+	uris []string
+}
+
+func (s emptiedSource) List(_ context.Context, req objects.ListRequest, yield func(objects.Entry) error) error {
+	if !slices.Contains(s.uris, req.URI) {
+		return objstore.ErrNotExist
+	}
+	return errors.Join(yield(objects.Entry{Name: "100/"}), yield(objects.Entry{Name: "1000"}))
+}
+
+func TestGetTellsAnEmptyDirectoryFromOneThatVanishes(t *testing.T) {
+	for vanishes, uris := range map[bool][]string{true: {"s3://b/"}, false: {"s3://b/", "s3://b/100"}} {
+		g := &getter{from: emptiedSource{fakeSource{"1000": ""}, uris}, s: streams{err: io.Discard}}
+		if err := g.all(t.Context(), "s3://b/", t.TempDir()); (err != nil) != vanishes {
+			t.Errorf("vanishes %v: %v", vanishes, err)
+		}
+	}
+}
