@@ -39,6 +39,7 @@ var exceptions = []struct{ when, message, reason string }{
 	{"csi keyfile", `"credentials-file" is not supported for volumes`, "a Pod must not choose files on its node"},
 	{"csi directory snapshot", `"snapshot" must have the form`, "a Pod must not choose files on its node"},
 	{"csi directory secret", `requires an s3:// volume`, "a directory has no keys"},
+	{"directory peer outage", `cluster-wide locks`, "the file server that can hang is a FUSE file system"},
 	{"bucket|peer ttl|immutable", `writable mount does not support consistency`, "a writable mount shows every change at once (D2)"},
 	{"snapshot bucket|peer", `writable mount does not support snapshot`, "a snapshot never changes (S1)"},
 	{"snapshot ttl|open", `snapshot mount does not support consistency`, "a snapshot never changes (S1)"},

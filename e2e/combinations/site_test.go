@@ -289,8 +289,21 @@ func (s *site) snapshot() string {
 
 func (s *site) get() string {
 	dir := s.newDir()
-	s.shardwell(0, s.options(identity, consistency), "get", s.uri()+"/", dir)
+	s.getInto(dir)
 	return dir
+}
+
+func (s *site) getInto(dir string) {
+	s.shardwell(0, s.options(identity, consistency), "get", s.uri()+"/", dir)
+}
+
+func (s *site) keepVersions() {
+	if s.has("directory|peer") { // versitygw has no peer durability in a versioned bucket
+		return
+	}
+	client, err := s.Origin.Client()
+	must(s.t, err)
+	must(s.t, client.EnableVersioning(s.t.Context(), bucket))
 }
 
 func (s *site) warm(dir string) {

@@ -30,6 +30,10 @@ type place interface {
 	snapshot() string
 	// get copies the dataset through node 0, and returns the copy.
 	get() string
+	// getInto repeats that copy.
+	getInto(dir string)
+	// keepVersions turns on the bucket's versioning.
+	keepVersions()
 	// warm loads a directory of node 0 into the cache, or the dataset's URI if dir is "".
 	warm(dir string)
 	// sync waits until the changes to a mount have reached the origin.
@@ -107,6 +111,18 @@ with open("stats.json", "w") as first, open(sys.argv[1] + "/stats.json", "w") as
         with open(directory + "/1.json", "w") as label: label.write("{}")
         stats.write(directory[-3:])' `
 	listClasses = `ls -A; find . -name '*.json*' | sort`
+
+	// rotate reuses a temporary name, and deletes the checkpoint to which a link points.
+	rotate = `cd work
+		for step in 100 200; do
+			mkdir $step
+			echo $step >last.tmp
+			mv last.tmp $step/model.pt
+			ln -sfn $step latest
+		done
+		ln -s 100 best
+		rm -r 100`
+	useRotated = `cd work; cat latest/model.pt; test ! -e best; mkdir -p latest/__pycache__`
 
 	// fillHub makes the calls of huggingface_hub, which moves a blob if it cannot link to it.
 	fillHub = `mkdir -p work/models--org--name; cd work/models--org--name
@@ -215,6 +231,16 @@ var tasks = map[string]struct {
 		dir := p.snapshot()
 		p.during(func() { p.shell(dir, epoch+"; ls -R work") })
 	}},
+	"rotate": {readme, tiny, func(p place) {
+		p.keepVersions()
+		dir := p.writer(0)
+		p.during(func() { p.shell(dir, rotate) })
+		p.sync(dir)
+		copied := p.get()
+		p.shell(copied, useRotated)
+		p.getInto(copied)
+		p.shell(copied, useRotated)
+	}},
 }
 
 // stepTimeout ends a step that hangs.
@@ -263,6 +289,8 @@ func (l *localDir) viewer(int) string  { return l.dir }
 func (l *localDir) refresh()           {}
 func (l *localDir) snapshot() string   { return l.dir }
 func (l *localDir) get() string        { return l.dir }
+func (l *localDir) getInto(string)     {}
+func (l *localDir) keepVersions()      {}
 func (l *localDir) warm(string)        {}
 func (l *localDir) sync(string)        {}
 func (l *localDir) during(step func()) { step() }
