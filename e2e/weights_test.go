@@ -66,6 +66,7 @@ func TestReopenedModelWithoutACache(t *testing.T) {
 				t.Fatalf("the tensor at %d is wrong", off)
 			}
 		}
-		wantOriginAtMost(t, c.Origin, model.Size*21/20, n.Name)
+		// Each close cancels some readahead, which was 2 to 3% of the model and depends on the timing.
+		wantOriginAtMost(t, c.Origin, model.Size*11/10, n.Name)
 	}
 }
