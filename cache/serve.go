@@ -23,6 +23,9 @@ func (c *Cache) ServeBlocks(ctx context.Context, req chunk.Request, send func(ch
 	o, err := c.acquire(req.Object, req.ID)
 	if err == nil {
 		defer o.release()
+		if req.Priority < chunk.Bulk { // a move, or the copy of a save, is no sign that the data is needed
+			o.markRead()
+		}
 		err = o.serve(ctx, req, send)
 	}
 	if err != nil {
@@ -39,9 +42,6 @@ func (o *object) serve(ctx context.Context, req chunk.Request, send func(chunk.B
 	if !req.OnlyIfCached && o.c.cfg.OriginUnreachable(objstore.BucketOf(o.Object)) {
 		req.OnlyIfCached = true
 		incomplete = chunk.ErrOriginUnreachable
-	}
-	if req.Priority < chunk.Bulk { // a move, or the copy of a save, is no sign that the data is needed
-		o.markRead()
 	}
 	awaited := o.missing(req.Span)
 	if req.Cost != nil {

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -162,24 +163,30 @@ func (f *File) openBlockFile(meta FSFile) error {
 	b.readOnly = isReadOnly(meta) || isReadOnly(data)
 	b.applyStamp(s, d)
 	f.obj, f.known = obj, true
+	b.restoreUse(st, st.Used+dataStat.Used, parseMark(head))
+	f.stored.Store(b)
+	return nil
+}
+
+// restoreUse sets what eviction knows about a file that is being opened. st describes its sidecar.
+func (b *blockFile) restoreUse(st FileStat, usedBytes int64, mark evict.Mark) {
+	f, d := b.f, b.f.d
 	f.owned.Store(st.Mode != modeCopy)
 	f.wasOwned.Store(st.Mode == modeOwned || st.Mode == modeMixed)
 	f.lastUse.Store(st.ModTime)
-	b.savedMark = parseMark(head)
-	f.mark.Store(uint32(b.savedMark))
+	b.savedMark = mark
+	f.mark.Store(uint32(mark))
 	b.mode = st.Mode
 	b.restoreOverflow(st.Mode)
 	b.copies = d.copiesIn(b, f.owns)
 	if st.Mode == modeCopy && d.cfg.Policy == nil {
 		b.copies = b.present.Load()
 	}
-	b.use = b.splitUsage(st.Used+dataStat.Used, d.cfg.Geometry.BlockBytes)
+	b.use = b.splitUsage(usedBytes, d.cfg.Geometry.BlockBytes)
 	if st.Mode != modeMixed { // the gauge has counted it by its mode, even if its owner has changed
 		b.use = usageOf(b.use.total, st.Mode != modeOwned)
 	}
-	b.use = b.use.marked(b.savedMark)
-	f.stored.Store(b)
-	return nil
+	b.use = b.use.marked(mark)
 }
 
 // openData opens the data that belongs to a sidecar.

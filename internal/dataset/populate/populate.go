@@ -46,6 +46,7 @@ type Populator struct {
 	log    *slog.Logger
 	offers int
 	queue  chan *queuedChunk
+	held   *heldFiles
 	send   sendFunc                                     // offerNow or enqueue
 	saved  simplelru.LRUCache[chunk.ObjectID, struct{}] // recently populated objects; safe for concurrent use
 }
@@ -62,6 +63,7 @@ type queuedChunk struct {
 func New(puller *pull.Service, store *dataset.Store, offers int, log *slog.Logger) *Populator {
 	queue := make(chan *queuedChunk, maxQueuedChunks)
 	p := &Populator{pull: puller, store: store, layout: store.Policy.Layout, log: log, offers: offers, queue: queue}
+	p.held = new(heldFiles)
 	p.send = p.offerNow
 	p.saved, _ = lru.New[chunk.ObjectID, struct{}](maxRecentSaves) // fails only for an invalid size
 	return p
@@ -75,10 +77,12 @@ func (p *Populator) InBackground() *Populator {
 }
 
 func (p *Populator) enqueue(_ context.Context, obj chunk.Object, index uint32) error {
+	p.held.addUsers(obj, 1)
 	select {
 	case p.queue <- &queuedChunk{obj, index}:
 		return nil
 	default:
+		p.held.addUsers(obj, -1)
 		return errors.New("too many chunks await their holders")
 	}
 }
@@ -87,11 +91,13 @@ func (p *Populator) enqueue(_ context.Context, obj chunk.Object, index uint32) e
 func (p *Populator) Run(ctx context.Context) {
 	var group errgroup.Group
 	group.SetLimit(p.offers)
+	defer p.held.stop()
 	for {
 		select {
 		case c := <-p.queue:
 			group.Go(func() error {
 				p.logFailure(c.obj, p.offer(ctx, c.obj, c.index, false))
+				p.held.addUsers(c.obj, -1)
 				return nil
 			})
 		case <-ctx.Done():
@@ -163,6 +169,10 @@ func (p *Populator) populate(
 	}
 	defer f.Close()
 	f.Expect(evict.Arrival{Cause: evict.Save})
+	if held, err := p.open(obj); err == nil {
+		p.held.hold(obj, held.Close)
+		defer p.held.addUsers(obj, -1)
+	}
 	var group errgroup.Group
 	group.SetLimit(parallelChunks)
 	for index := range p.layout.Chunks(obj.Size) {

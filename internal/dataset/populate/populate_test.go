@@ -3,6 +3,7 @@ package populate
 import (
 	"context"
 	"log/slog"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -79,6 +80,32 @@ func TestOffersAreLimitedOnlyByTheirSetting(t *testing.T) {
 		time.Sleep(90 * time.Second)
 		if got := c.Nodes[1].Used() / datasettest.ChunkBytes; got != offers {
 			t.Errorf("the holder has %d chunks after one round, want %d", got, offers)
+		}
+	})
+}
+
+func TestFileIsHeldUntilItsLastOfferOrATimeout(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var h heldFiles
+		var open atomic.Int64
+		for i := range int64(2 * maxHeldFiles) {
+			open.Add(1)
+			h.hold(chunk.Object{Size: i}, func() { open.Add(-1) })
+		}
+		h.addUsers(chunk.Object{Size: 0}, -1)
+		if open.Load() != maxHeldFiles-1 {
+			t.Errorf("%d files are open", open.Load())
+		}
+		for range 3 {
+			time.Sleep(maxHoldTime / 2)
+			h.addUsers(chunk.Object{Size: 1}, 1)
+		}
+		if open.Load() != 1 {
+			t.Errorf("%d files are open, want the one that makes progress", open.Load())
+		}
+		h.stop()
+		if open.Load() != 0 {
+			t.Error("a file is open after the stop")
 		}
 	})
 }
