@@ -65,13 +65,7 @@ var originMetrics = []Metric{
 			s.emitRequests(s.Origins.Stats())
 		}),
 	counter("origin_credential_failures_total", "Origin reads for which the node's own credentials were invalid.").
-		from(func(s *scrape) {
-			var n int64
-			for op := range objstore.NumOps {
-				n += s.Origins.OwnStats().Requests[op][objstore.ClassCredentials].Load()
-			}
-			s.emit(n)
-		}),
+		from(func(s *scrape) { s.emit(s.Origins.CredentialFailures()) }),
 	counter("origin_hedges_total", "Origin requests that repeated a late request.").
 		from(func(s *scrape) { s.emit(s.Origins.Stats().Hedges.Load()) }),
 	counter("origin_presigned_requests_total", "Origin requests made with a URL that another node presigned.", "op",

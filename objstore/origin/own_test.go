@@ -1,0 +1,54 @@
+package origin
+
+import (
+	"context"
+	"log/slog"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// answeringStore gives the same answer to every lookup.
+type answeringStore struct {
+	objstore.Store
+	err error
+}
+
+func (s answeringStore) Head(context.Context, string) (objstore.Info, error) {
+	return objstore.Info{}, s.err
+}
+
+func TestUsersCannotCauseCredentialFailures(t *testing.T) {
+	p, err := New(Config{Timeout: time.Hour, Logger: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Close()
+	const s3Origin = "http://own"
+	missing := objstore.NoVerdict(objstore.ErrCredentials)
+	for _, step := range []struct {
+		name, origin string
+		id           chunk.Identity
+		answer       error
+		want         int64
+	}{
+		{"a tenant's valid keys", s3Origin, "alice", nil, 0},
+		{"a tenant's invalid keys", s3Origin, "alice", objstore.ErrCredentials, 0},
+		{"a node without keys", s3Origin, chunk.NodeIdentity, missing, 0},
+		{"a gated repository", chunk.HubOrigin, chunk.NodeIdentity, objstore.ErrCredentials, 0},
+		{"rejected keys", s3Origin, chunk.NodeIdentity, objstore.ErrCredentials, 1},
+		{"valid keys", s3Origin, chunk.NodeIdentity, nil, 0},
+		{"a denied file", s3Origin, chunk.NodeIdentity, objstore.ErrPermission, 0},
+		{"another cloud", "gs+http://other", chunk.NodeIdentity, missing, 0},
+		{"a revoked role", s3Origin, chunk.NodeIdentity, missing, 1},
+	} {
+		before := p.CredentialFailures()
+		store := p.wrap(answeringStore{err: step.answer}, objstore.Bucket{Origin: step.origin, Name: "data"}, step.id)
+		_, _ = store.Head(t.Context(), "key")
+		if got := p.CredentialFailures() - before; got != step.want {
+			t.Errorf("%s: counted %d failures, want %d", step.name, got, step.want)
+		}
+	}
+}
