@@ -132,7 +132,13 @@ func (d *diskFile) writeWith(put func([]chunk.Block) error, run []chunk.Block) {
 	o, c := d.obj, d.obj.c
 	c.diskWrites.Begin()
 	err := put(run)
-	c.diskWrites.End(len(run))
+	stored := 0 // a refusal takes no time, and would make the disks of other nodes seem slow
+	for _, b := range run {
+		if err == nil || d.file.Has(b.Index) {
+			stored++
+		}
+	}
+	c.diskWrites.End(stored)
 	d.rejected.Store(err != nil)
 	c.diskRejected.Store(err != nil)
 	d.capacity.Store(d.file.Window() / c.cfg.Geometry.BlockBytes)

@@ -209,6 +209,9 @@ func (c *Cache) DiskProgress() (opens, reads, writes meter.Reading) {
 	return c.diskOpens.Read(), c.diskReads.Read(), c.diskWrites.Read()
 }
 
+// DiskWriteMeter returns the meter that runs during each write to the disk tier.
+func (c *Cache) DiskWriteMeter() *meter.Meter { return &c.diskWrites }
+
 // TestOrigin downloads and discards the blocks of req in order to measure the origin, even if they are cached or in
 // flight. It increments blocks for each block that arrives, and returns the origin's error.
 func (c *Cache) TestOrigin(ctx context.Context, req chunk.Request, blocks *atomic.Int64) error {

@@ -6,6 +6,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/shardwell/shardwell/base/meter"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -62,9 +63,9 @@ func (f *File) storeSavedCopy(run []chunk.Block) error {
 			reject = d.reserveFree(evict.Copy)(want)
 			return reject == nil
 		}
-		if !d.reclaimer.await(ctx, request{wanted: want.total}, try) {
+		if !d.awaitInStore(ctx, request{wanted: want.total}, try) {
 			unused := evict.Demand{UpTo: evict.Idle, Expiry: d.expiry()}
-			d.reclaimer.await(ctx, request{Demand: unused, wanted: want.total, exact: true, besideCopies: true}, try)
+			d.awaitInStore(ctx, request{Demand: unused, wanted: want.total, exact: true, besideCopies: true}, try)
 		}
 		return reject
 	}
@@ -181,17 +182,28 @@ func (a *admission) awaitEviction(req request, try func() bool) bool {
 	start := time.Now()
 	ctx, cancel := context.WithTimeout(context.Background(), maxRoomWait)
 	defer cancel()
-	if !r.await(ctx, req, try) && req.room(d.space.read()).fits(req.wanted) {
+	if !d.awaitInStore(ctx, req, try) && req.room(d.space.read()).fits(req.wanted) {
 		// The room is there, but copies that are in use have taken it.
 		req.besideCopies = true
 		if !a.f.slideUntil(try) {
-			r.await(ctx, req, try)
+			d.awaitInStore(ctx, req, try)
 		}
 	}
 	if d.stats.Stalled.Load() > 0 {
 		r.stalls.add(start)
 	}
 	return ctx.Err() == nil
+}
+
+// SetWriteMeter sets the meter with which the caller times each [File.Store]. Store pauses it while it waits for
+// eviction, or peers would take a full disk for a slow one and download its data again. Call it before the first Store.
+func (d *Dir) SetWriteMeter(m *meter.Meter) { d.writeMeter = m }
+
+// awaitInStore is [reclaimer.await] with the write meter paused.
+func (d *Dir) awaitInStore(ctx context.Context, req request, try func() bool) bool {
+	d.writeMeter.End(0)
+	defer d.writeMeter.Begin()
+	return d.reclaimer.await(ctx, req, try)
 }
 
 // A stallLimit is a leaky bucket for the time during which eviction holds up downloads.

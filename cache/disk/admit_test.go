@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/base/meter"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -315,6 +316,27 @@ func TestStallLimit(t *testing.T) {
 		}
 		if stalled < 360 || stalled > 370 {
 			t.Errorf("downloads waited for %d s of an hour", stalled)
+		}
+	})
+}
+
+func TestWaitForEvictionIsNotWriteTime(t *testing.T) {
+	withOwner(t, func(o *owner) {
+		o.epoch(ownedFiles("old", 1.2, 4), time.Hour)
+		time.Sleep(2 * day)
+		var writes meter.Meter
+		o.d.SetWriteMeter(&writes)
+		o.d.reclaimer.turn <- struct{}{} // a search for victims is under way
+		time.AfterFunc(time.Second, func() { <-o.d.reclaimer.turn })
+		start := time.Now()
+		var waited, busy time.Duration
+		writes.Begin()
+		o.receive(newContent("new/own", 16*testBlock), evict.Arrival{}, func() {
+			waited = time.Since(start)
+			busy = writes.Read().Busy
+		})
+		if waited < time.Second || busy > 0 {
+			o.Errorf("the writes took %v, of which %v counted", waited, busy)
 		}
 	})
 }

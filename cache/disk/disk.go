@@ -44,6 +44,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/shardwell/shardwell/base/meter"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/mem"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -149,6 +150,8 @@ var (
 // A File.mu may be taken out of order only while that
 // File is unreachable by other goroutines.
 type Dir struct {
+	writeMeter *meter.Meter // see SetWriteMeter; may be nil
+
 	cfg      Config
 	fs       FS
 	log      *slog.Logger

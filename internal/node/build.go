@@ -306,6 +306,9 @@ func (n *Node) buildCache() (err error) {
 	if err != nil {
 		return err
 	}
+	for _, d := range n.disks.Dirs() {
+		d.SetWriteMeter(n.cache.DiskWriteMeter())
+	}
 	n.store = &dataset.Store{Cache: n.cache, Disks: n.disks, Policy: n.policy, MemoryBytes: n.ownedMemoryBytes()}
 	n.usage = dataset.NewScanner(n.store)
 	n.snapshots = snapshot.NewService(n.cache, n.metadata, n.budget)
