@@ -133,7 +133,8 @@ func (m *mounter) send(ctx context.Context, node describedNode,
 	if err != nil {
 		return err
 	}
-	if !m.cfg.Writable && m.cfg.Source("sse").Kind == "file" { // the node may have the same file
+	storesInS3 := m.cfg.Writable && m.cfg.DefaultsFor(cmp.Or(m.cfg.Archive, m.uri)).SSE == m.cfg.SSE
+	if !storesInS3 && m.cfg.Source("sse").Kind == "file" { // the node may have the same file
 		delete(request.Options, "sse")
 		delete(request.Options, "sseKmsKeyId")
 	}
