@@ -26,6 +26,12 @@ func (protectAll) HandsOver(chunk.Object, chunk.ObjectID, uint32) bool { return 
 func (protectAll) Classify(chunk.Object, chunk.ObjectID) (evict.Class, int64) {
 	return evict.Protected, 0
 }
+func (p protectAll) StandsIn(chunk.Object, chunk.ObjectID, uint32) bool { return false }
+
+func (p protectAll) ClassifyStored(obj chunk.Object, id chunk.ObjectID, _ int64) (evict.Class, int64) {
+	return p.Classify(obj, id)
+}
+
 func (protectAll) Admits(chunk.Object, chunk.ObjectID, int64) bool  { return true }
 func (protectAll) Rotates(chunk.Object) (ds evict.Dataset, ok bool) { return ds, false }
 func (protectAll) MayEvict(evict.Dataset, chunk.Object) bool        { return false }

@@ -16,6 +16,8 @@ type MemoryPolicy interface {
 	Owns(obj chunk.Object, id chunk.ObjectID, block uint32) bool
 	// HandsOver reports whether this node has owned that chunk, and its new owner may not have it yet.
 	HandsOver(obj chunk.Object, id chunk.ObjectID, block uint32) bool
+	// StandsIn reports whether this node holds an owned block only in place of another node.
+	StandsIn(obj chunk.Object, id chunk.ObjectID, block uint32) bool
 	// Classify returns the eviction class of the owned part of an object.
 	Classify(obj chunk.Object, id chunk.ObjectID) (class evict.Class, rank int64)
 	// Admits reports whether n more owned bytes fit in the object's quota. If so, it charges them to the quota.
@@ -47,6 +49,9 @@ func (s *pageStore) admitOwned(o *object, b chunk.Block, class evict.Class) bool
 	if s.owned >= s.maxOwned {
 		now := time.Now()
 		arrival := o.arrival()
+		if arrival.Cause == evict.Read && s.policy.StandsIn(o.Object, o.id, b.Index) {
+			class = min(class, evict.Reserved) // as on a disk
+		}
 		past := cfg.History.Recall(o.id, b.Index)
 		victim := s.victimFor(evict.NewDemand(class, arrival, evict.Expiry(now, cfg.ProtectFor), past))
 		if victim == nil {

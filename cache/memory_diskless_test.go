@@ -33,6 +33,8 @@ func (p *memoryPolicy) Classify(obj chunk.Object, _ chunk.ObjectID) (evict.Class
 	return p.classes[dir], 0
 }
 
+func (p *memoryPolicy) StandsIn(chunk.Object, chunk.ObjectID, uint32) bool { return false }
+
 func (p *memoryPolicy) Admits(_ chunk.Object, _ chunk.ObjectID, n int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -189,7 +189,7 @@ func (a *admission) awaitEviction(req request, try func() bool) bool {
 			d.awaitInStore(ctx, req, try)
 		}
 	}
-	if d.stats.Stalled.Load() > 0 {
+	if d.stats.Stalled.Load() > 0 { // a download that this wait has held up is still blocked now
 		r.stalls.add(start)
 	}
 	return ctx.Err() == nil

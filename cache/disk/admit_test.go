@@ -340,3 +340,28 @@ func TestWaitForEvictionIsNotWriteTime(t *testing.T) {
 		}
 	})
 }
+
+func TestPinnedSavesLeaveTheShareToOthers(t *testing.T) {
+	withOwner(t, func(o *owner) {
+		o.epoch(ownedFiles("old", 1, 4), 0)
+		saved := ownedFiles("step", 0.1, 4)
+		for _, c := range append(ownedFiles("pinned", 0.3, 4), saved...) {
+			o.receive(c, evict.Arrival{Cause: evict.Save}, noop)
+		}
+		o.wantCached(saved, 1, 1)
+	})
+}
+
+func TestUseOfAnOpenFileIsSaved(t *testing.T) {
+	withOwner(t, func(o *owner) {
+		c := newContent("d/own", testBlock)
+		f := c.acquire(o, o.d)
+		defer f.Release()
+		c.putAll(o, f)
+		start(o, o.d)
+		time.Sleep(day/usesSavedPerProtection + time.Minute)
+		if _, saved := o.d.store.usedBy(c.id); saved != f.LastRead() {
+			o.Errorf("a crash would leave the time %v", time.Unix(0, saved))
+		}
+	})
+}

@@ -169,7 +169,8 @@ type Dir struct {
 	toVerify  chan chunk.ObjectID // objects that lack only verification for passthrough
 	damage    damageHistory
 
-	savedTotals string // see saveTotals; used by Run, and then by Close
+	savedTotals string    // see saveTotals; used by Run, and then by Close
+	usesSavedAt time.Time // see saveUsesIfDue; used by Run
 
 	quarantined atomic.Int64 // number of files in quarantine/
 
@@ -441,6 +442,7 @@ func (d *Dir) Run(ctx context.Context) {
 		}
 	})
 	d.saveTotals()
+	d.usesSavedAt = time.Now()
 	tick := time.NewTicker(probeEvery)
 	defer tick.Stop()
 	for {
@@ -459,6 +461,7 @@ func (d *Dir) Run(ctx context.Context) {
 		case <-measure:
 		case <-tick.C:
 			d.saveTotals()
+			d.saveUsesIfDue()
 			d.probePassthrough()
 			d.files.closeIdleSince(time.Now().Add(-idleTimeout))
 		}

@@ -4,8 +4,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-
-	"github.com/shardwell/shardwell/cache/evict"
 )
 
 // shrinkOpenObjects evicts blocks of objects that are in use until try succeeds, and reports whether it did. n is the
@@ -50,8 +48,8 @@ func (b *blockFile) punchUntil(ctx context.Context, try func() bool) bool {
 		if ctx.Err() != nil {
 			break
 		}
-		class, _ := b.f.classify(block)
-		if class != evict.Pinned && b.punch([]uint32{block}) > 0 && try() {
+		isPinned := b.f.owns(block) && b.f.d.isPinned(b.f.obj, b.f.id)
+		if !isPinned && b.punch([]uint32{block}) > 0 && try() {
 			return true
 		}
 	}

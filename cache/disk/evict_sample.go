@@ -147,7 +147,7 @@ func (r *reclaimer) offer(m measured, s *sample) evict.Class {
 		if obj == (chunk.Object{}) {
 			return c.Class // removed or damaged
 		}
-		c.Class, c.Rank = p.Classify(obj, c.ID)
+		c.Class, c.Rank = p.ClassifyStored(obj, c.ID, c.LastUse)
 		if c.Class > evict.Stale && !hasCopies && !r.ownsAny(obj, c.ID) {
 			c.Class = evict.Copy // it has been handed over to its new owner
 		}

@@ -201,6 +201,6 @@ func (r *reclaimer) hasGainedProtection(c evict.Candidate) bool {
 	if err != nil || r.d.cfg.Policy == nil {
 		return false
 	}
-	class, _ := r.d.cfg.Policy.Classify(files.object, c.ID)
+	class, _ := r.d.cfg.Policy.ClassifyStored(files.object, c.ID, c.LastUse)
 	return class >= evict.Reserved && class > c.Class
 }

@@ -1,13 +1,16 @@
 package disk
 
 import (
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/shardwell/shardwell/cache/evict"
 )
 
 // Opening an object does not count as a use, so that scans and status reports cannot change what is evicted. The time
-// of the last use is the sidecar's mtime, and the [evict.Mark] is in its header. Both are written at close.
+// of the last use is the sidecar's mtime, and the [evict.Mark] is in its header. Both are written at close,
+// and from time to time while the object is open.
 
 // spentAgo backdates consumed copies so that they sort before all others but keep their relative order.
 const spentAgo = 20 * 365 * 24 * time.Hour
@@ -41,7 +44,9 @@ func (f *File) noteArrival(a evict.Arrival) {
 		f.lastUse.Store(max(f.lastUse.Load(), a.LastRead))
 	case evict.Save:
 		f.MarkRead(false)
-		f.mark.Store(uint32(evict.UnreadSave))
+		if f.class() < evict.Reserved { // what later saves cannot replace must not fill their share
+			f.mark.Store(uint32(evict.UnreadSave))
+		}
 	case evict.Read:
 		f.MarkRead(false)
 	default:
@@ -68,12 +73,35 @@ func (f *File) ReleaseConsumed() {
 	f.Release()
 }
 
-// saveUse writes the mark and the time of the last use to the sidecar.
+// saveUse writes the mark and the time of the last use to the sidecar. File.mu must be held.
 func (b *blockFile) saveUse() error {
 	if mark := evict.Mark(b.f.mark.Load()); mark != b.savedMark {
 		if _, err := b.meta.WriteAt([]byte{byte(mark)}, markOffset); err != nil {
 			return err
 		}
+		b.savedMark = mark
 	}
 	return b.meta.SetTimes(time.Unix(0, b.f.lastUse.Load()))
+}
+
+// usesSavedPerProtection is how often within [Config.ProtectFor] the uses of open objects are saved.
+const usesSavedPerProtection = 16
+
+// saveUsesIfDue records the uses of the open objects. The busiest ones are never closed, and would look expired after
+// a crash.
+func (d *Dir) saveUsesIfDue() {
+	if d.cfg.ProtectFor == 0 || time.Since(d.usesSavedAt) < d.cfg.ProtectFor/usesSavedPerProtection {
+		return
+	}
+	d.usesSavedAt = time.Now()
+	d.files.mu.Lock()
+	files := slices.Collect(maps.Values(d.files.open))
+	d.files.mu.Unlock()
+	for _, f := range files {
+		f.mu.Lock()
+		if b := f.stored.Load(); b != nil && d.State() == Normal {
+			_ = b.saveUse() // closing the object tries again
+		}
+		f.mu.Unlock()
+	}
 }

@@ -19,9 +19,13 @@ type Policy interface {
 	// HandsOver reports whether this node has owned that chunk, and its new owner may not have it yet. If it was
 	// stored as owned, it then still counts as owned.
 	HandsOver(obj chunk.Object, id chunk.ObjectID, block uint32) bool
+	// StandsIn reports whether this node holds an owned block only in place of another node, such as a stopped one.
+	StandsIn(obj chunk.Object, id chunk.ObjectID, block uint32) bool
 	// Classify returns the eviction class and rank that apply to the blocks of obj that this node owns; see
 	// [evict.Table.Classify].
 	Classify(obj chunk.Object, id chunk.ObjectID) (class evict.Class, rank int64)
+	// ClassifyStored is like Classify, for an object that was last used at the given time, in Unix nanoseconds.
+	ClassifyStored(obj chunk.Object, id chunk.ObjectID, lastUse int64) (class evict.Class, rank int64)
 	// Admits reports whether n more owned bytes of an object fit in its quota. If so, it charges them to the quota.
 	// Here and in Freed, n is measured as in [QuotaBytes].
 	Admits(obj chunk.Object, id chunk.ObjectID, n int64) bool
@@ -42,14 +46,23 @@ func (f *File) owns(block uint32) bool {
 	return f.owned.Load()
 }
 
-// classify returns a block's eviction class and whether it is accounted as a copy.
-func (f *File) classify(block uint32) (class evict.Class, copied bool) {
-	class = evict.Idle
+// class returns the eviction class of the object's owned blocks.
+func (f *File) class() evict.Class {
+	class := evict.Idle
 	if p := f.d.cfg.Policy; p != nil {
 		class, _ = p.Classify(f.obj, f.id)
 	}
+	return class
+}
+
+// classify returns a block's eviction class and whether it is accounted as a copy.
+func (f *File) classify(block uint32) (class evict.Class, copied bool) {
+	class = f.class()
 	if class > evict.Stale && !f.owns(block) {
 		return evict.Copy, true
+	}
+	if class == evict.Pinned && f.d.cfg.Policy.StandsIn(f.obj, f.id, block) {
+		class = evict.Reserved // its owner will return with it, so it is not worth this node's mounted data
 	}
 	return class, class == evict.Stale
 }

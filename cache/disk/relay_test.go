@@ -49,6 +49,12 @@ func (p *testPolicy) Classify(obj chunk.Object, _ chunk.ObjectID) (evict.Class, 
 	return evict.Protected, 0
 }
 
+func (p *testPolicy) StandsIn(chunk.Object, chunk.ObjectID, uint32) bool { return false }
+
+func (p *testPolicy) ClassifyStored(obj chunk.Object, id chunk.ObjectID, _ int64) (evict.Class, int64) {
+	return p.Classify(obj, id)
+}
+
 func (p *testPolicy) Admits(_ chunk.Object, _ chunk.ObjectID, n int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -1,6 +1,7 @@
 package dataset
 
 import (
+	"math"
 	"slices"
 	"strings"
 	"sync"
@@ -27,9 +28,9 @@ type Policy struct {
 
 	handingOver atomic.Pointer[[]*ring.Table] // see SetHandingOver
 
-	mu     sync.Mutex
-	used   ledger   // owned bytes of datasets that have a quota
-	pinned pinUsage // as of the latest scan; replaced, never modified
+	mu       sync.Mutex
+	used     ledger        // owned bytes of datasets that have a quota
+	reserved reservedUsage // as of the latest scan; replaced, never modified
 }
 
 var _ disk.Policy = (*Policy)(nil)
@@ -40,6 +41,11 @@ func (p *Policy) Owns(obj chunk.Object, id chunk.ObjectID, block uint32) bool {
 	index := p.Layout.ChunkOf(block)
 	acting := p.Layout.Table().Acting(p.Layout.Key(obj, id, index))
 	return (acting != nil && acting.ID == p.Self) || p.IsAssigned(obj, id, index)
+}
+
+// StandsIn implements [disk.Policy].
+func (p *Policy) StandsIn(obj chunk.Object, id chunk.ObjectID, block uint32) bool {
+	return !p.IsAssigned(obj, id, p.Layout.ChunkOf(block))
 }
 
 // IsAssigned reports whether this node is the owner or a replica holder of a chunk.
@@ -137,21 +143,33 @@ func (p *Policy) ReplicaHolders(obj chunk.Object, id chunk.ObjectID, index uint3
 
 // Classify implements [disk.Policy]. It returns the eviction class of obj and its rank within that class.
 func (p *Policy) Classify(obj chunk.Object, id chunk.ObjectID) (evict.Class, int64) {
+	return p.ClassifyStored(obj, id, math.MaxInt64)
+}
+
+// ClassifyStored implements [disk.Policy].
+func (p *Policy) ClassifyStored(obj chunk.Object, id chunk.ObjectID, lastUse int64) (evict.Class, int64) {
 	rules := p.Registry.view.Load()
 	if p.Stale.contains(id) && !rules.inSnapshot(obj) {
 		return evict.Stale, 0
 	}
 	table, isAdmin := rules.tableFor(obj)
 	class, rank := table.Classify(obj)
-	overLimit := class == evict.Pinned && !isAdmin && !p.pinnedWithinLimit(rules, obj)
-	if overLimit {
-		class = evict.Protected
+	if class < evict.Protected {
+		return class, rank
 	}
-	if class == evict.Protected && p.onlyLRU(obj, id) {
-		class = evict.Recent
+	reserved, pinnedByTenant := p.reservedWithinLimit(rules, obj)
+	warmedSince := rules.warmedSince(obj)
+	switch {
+	case class == evict.Pinned && (isAdmin || pinnedByTenant):
+		return evict.Pinned, rank
+	case p.onlyLRU(obj, id):
+		return evict.Recent, rank
+	case reserved, warmedSince != 0 && lastUse >= warmedSince:
+		return evict.Reserved, rank
+	case warmedSince != 0 && !rules.isProtectedByMount(obj):
+		// A warm-up claims prefixes, which can also cover deleted files and ones that it has not selected. What it
+		// has not reached must therefore be able to make room for it, though after other data of the same class.
+		return evict.Recent, warmedSince
 	}
-	if class == evict.Protected && !overLimit && rules.isReserved(obj) {
-		class = evict.Reserved
-	}
-	return class, rank
+	return evict.Protected, warmedSince
 }

@@ -203,8 +203,8 @@ func (p *Policy) Freed(obj chunk.Object, n int64) {
 }
 
 // setUsage replaces the running balances, which miss evictions, with the result of a scan.
-func (p *Policy) setUsage(used ledger, pinned pinUsage) {
+func (p *Policy) setUsage(used ledger, reserved reservedUsage) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.used, p.pinned = used, pinned
+	p.used, p.reserved = used, reserved
 }

@@ -142,7 +142,9 @@ func (r *Registry) refresh() {
 		_ = r.renew(claim) // Claim has reported a full table
 	}
 	next := newView(append(r.admin.Entries(), r.tenants.Entries()...), r.cfg.Zone, r.serving, time.Now())
-	previous := r.view.Swap(next)
+	previous := r.view.Load()
+	next.continueWarmUps(previous)
+	r.view.Store(next)
 	if !next.equal(previous) {
 		r.onChange()
 	}

@@ -80,33 +80,46 @@ func (r *Registry) Unreserve(name string) {
 	}
 }
 
-func (r Rule) pins(obj chunk.Object, zone string) bool {
-	return r.Rank == Pinned && r.Dataset.MayNeed(obj, r.Files) && r.Zones.Contains(zone)
+func (r Rule) retains(obj chunk.Object, zone string) bool {
+	return r.Dataset.MayNeed(obj, r.Files) && r.Zones.Contains(zone)
 }
 
-// pinUsage holds the bytes that each tenant's reservations pin on this node.
+// reservedUsage holds the bytes that reservations retain on this node.
 //
-// A reservation covers a prefix, but its size is measured only when the prefix is listed. A tenant could pin more by
-// adding objects afterwards and reading them. A node therefore ignores a tenant's pins if their data on that node alone
-// exceeds the tenant's whole limit.
-type pinUsage map[string]int64
+// A reservation covers a prefix, but its size is measured only when the prefix is listed. A tenant could retain more by
+// adding objects afterwards and reading them. A node therefore treats a tenant's reservations like mounts if their data
+// on that node alone exceeds the tenant's whole limit.
+type reservedUsage map[reserver]int64
 
-// pinningTenants returns the distinct tenants that have pinned obj.
-func (v *view) pinningTenants(obj chunk.Object) (tenants []string) {
+// A reserver stands for a tenant's pinned reservations, or for its other ones.
+type reserver struct {
+	tenant string
+	rank   Rank
+}
+
+// reserversOf returns the distinct reservers of obj.
+func (v *view) reserversOf(obj chunk.Object) (all []reserver) {
 	for _, res := range v.reservations {
-		if res.pins(obj, v.zone) && !slices.Contains(tenants, res.Tenant) {
-			tenants = append(tenants, res.Tenant)
+		if r := (reserver{res.Tenant, res.Rank}); res.retains(obj, v.zone) && !slices.Contains(all, r) {
+			all = append(all, r)
 		}
 	}
-	return tenants
+	return all
 }
 
-// pinnedWithinLimit reports whether a tenant that is within its limit has pinned obj.
-func (p *Policy) pinnedWithinLimit(rules *view, obj chunk.Object) bool {
+// reservedWithinLimit reports whether tenants that are within their limits have reserved obj, and have pinned it.
+func (p *Policy) reservedWithinLimit(rules *view, obj chunk.Object) (reserved, pinned bool) {
+	if len(rules.reservations) == 0 {
+		return false, false
+	}
 	p.mu.Lock()
-	used := p.pinned
+	used := p.reserved
 	p.mu.Unlock()
-	return slices.ContainsFunc(rules.reservations, func(res Rule) bool {
-		return res.pins(obj, rules.zone) && used[res.Tenant] <= res.LimitBytes
-	})
+	for _, res := range rules.reservations {
+		if res.retains(obj, rules.zone) && used[reserver{res.Tenant, res.Rank}] <= res.LimitBytes {
+			reserved = true
+			pinned = pinned || res.Rank == Pinned
+		}
+	}
+	return reserved, pinned
 }

@@ -360,22 +360,22 @@ func (s *Store) bytesWhere(o storedObject, match func(index uint32) bool) (total
 	return total
 }
 
-// scan measures the cache by directory. It also corrects the usage that is recorded for quotas and tenants' pins.
+// scan measures the cache by directory. It also corrects the usage that is recorded for quotas and reservations.
 func (s *Store) scan(ctx context.Context) Usage {
 	counter := newUsageCounter(maxUsageDirs)
 	quotaUsed := make(ledger)
-	pinned := make(pinUsage)
+	reserved := make(reservedUsage)
 	_, err := s.walk(ctx, nil, func(o storedObject) error {
 		owned := s.bytesWhere(o, func(index uint32) bool { return s.Policy.isPrimary(o.Object, o.id, index) })
 		counter.add(DirUsage{evict.Dataset{Origin: o.Origin, Bucket: o.Bucket, Prefix: o.Key}, o.bytes, owned})
 		quotaUsed.add(s.Policy.quotas(o.Object), o.id, disk.QuotaBytes(s.Policy.Layout.Geometry, o.Object, owned))
-		for _, tenant := range s.Policy.Registry.view.Load().pinningTenants(o.Object) {
-			pinned[tenant] += disk.QuotaBytes(s.Policy.Layout.Geometry, o.Object, s.retainedBytes(o))
+		for _, r := range s.Policy.Registry.view.Load().reserversOf(o.Object) {
+			reserved[r] += disk.QuotaBytes(s.Policy.Layout.Geometry, o.Object, s.retainedBytes(o))
 		}
 		return nil
 	})
 	if err == nil {
-		s.Policy.setUsage(quotaUsed, pinned)
+		s.Policy.setUsage(quotaUsed, reserved)
 	}
 	return counter.usage()
 }

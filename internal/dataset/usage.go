@@ -71,8 +71,7 @@ type Scanner struct {
 func NewScanner(store *Store) *Scanner {
 	needsScans := func() bool {
 		rules := store.Policy.Registry.view.Load()
-		return len(rules.quotas) > 0 ||
-			slices.ContainsFunc(rules.reservations, func(r Rule) bool { return r.Rank == Pinned })
+		return len(rules.quotas) > 0 || len(rules.reservations) > 0
 	}
 	isLarge := func() bool {
 		var files int64

@@ -17,7 +17,7 @@ type view struct {
 	serving      Zones           // the zones that this node reads from; their claims apply here too
 	table        evict.Table     // all ranked rules, and the datasets that were in use
 	admin        evict.Table     // the administrator's ranked rules
-	reserved     evict.Table     // reservations and running warm-ups
+	warmUps      map[Rule]int64  // their claims, and when this node learned of each, in Unix nanoseconds
 	quotas       []evict.Use     // the rules that have a quota
 	snapshots    []evict.Dataset // claimed or pinned through a snapshot
 	pins         []Pin           // the administrator's
@@ -30,6 +30,7 @@ type view struct {
 
 func newView(entries []ruleEntry, zone string, serving Zones, now time.Time) *view {
 	v := &view{zone: zone, serving: serving, validUntil: now.Add(ClaimTTL / 10)}
+	v.warmUps = make(map[Rule]int64)
 	lastUsed := make(map[evict.Dataset]int64) // orders the eviction of idle datasets
 	applies := func(r Rule) bool { return r.Zones.Contains(zone) || (r.isClaim() && serving.Overlaps(r.Zones)) }
 	var live []ruleEntry
@@ -50,8 +51,8 @@ func newView(entries []ruleEntry, zone string, serving Zones, now time.Time) *vi
 			v.snapshots = append(v.snapshots, e.Value.Dataset)
 		}
 		v.table = append(v.table, e.Value.use())
-		if e.Value.Name != "" || e.Value.Job != "" {
-			v.reserved = append(v.reserved, e.Value.use())
+		if e.Value.Job != "" {
+			v.warmUps[e.Value] = now.UnixNano()
 		}
 		if e.Value.isAdmin() {
 			v.admin = append(v.admin, e.Value.use())
@@ -103,7 +104,7 @@ func (v *view) index(e ruleEntry) {
 
 func (v *view) equal(other *view) bool {
 	return slices.Equal(v.table, other.table) && slices.Equal(v.admin, other.admin) &&
-		slices.Equal(v.reserved, other.reserved) && slices.Equal(v.replications, other.replications)
+		maps.Equal(v.warmUps, other.warmUps) && slices.Equal(v.replications, other.replications)
 }
 
 // tableFor returns the table that governs obj. Tenants' claims apply only to objects that the
@@ -116,9 +117,28 @@ func (v *view) tableFor(obj chunk.Object) (_ evict.Table, isAdmin bool) {
 	return v.table, false
 }
 
-// isReserved reports whether a reservation or a running warm-up needs obj.
-func (v *view) isReserved(obj chunk.Object) bool {
-	return slices.ContainsFunc(v.reserved, func(u evict.Use) bool { return u.MayNeed(obj, u.Files) })
+// continueWarmUps keeps the starts of the warm-ups that were already running in the previous view.
+func (v *view) continueWarmUps(previous *view) {
+	for claim := range v.warmUps {
+		v.warmUps[claim] = cmp.Or(previous.warmUps[claim], v.warmUps[claim])
+	}
+}
+
+// warmedSince returns the start of the oldest running warm-up whose claims cover obj, or 0.
+func (v *view) warmedSince(obj chunk.Object) (first int64) {
+	for claim, start := range v.warmUps {
+		if claim.Dataset.MayCover(obj) {
+			first = min(cmp.Or(first, start), start)
+		}
+	}
+	return first
+}
+
+// isProtectedByMount reports whether a mount with the policy [evict.Epoch] covers obj.
+func (v *view) isProtectedByMount(obj chunk.Object) bool {
+	return slices.ContainsFunc(v.claims, func(r Rule) bool {
+		return r.Job == "" && r.Policy == evict.Epoch && r.Dataset.Covers(obj)
+	})
 }
 
 // inSnapshot reports whether a snapshot may need obj even after it is overwritten.

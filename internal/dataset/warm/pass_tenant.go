@@ -97,9 +97,9 @@ func (p *tenantPass) converge(ctx context.Context) error {
 		}
 		changed = !p.listing.equal(previous)
 	}
-	if changed && previous != nil && p.target.Pin {
+	if changed && previous != nil {
 		if err := p.evictDeleted(ctx, previous); err != nil {
-			p.cfg.Logger.Warn("deleted files may stay pinned", "target", p.target.Name, "error", err)
+			p.cfg.Logger.Warn("deleted files may stay reserved", "target", p.target.Name, "error", err)
 		}
 	}
 	if err := p.checkAnyZoneAllowed(); err != nil {
