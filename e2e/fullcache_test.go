@@ -261,7 +261,11 @@ func TestFullCacheKeepsItsPartOfALargeDataset(t *testing.T) {
 				}
 				// The relay reserve, the subdirectories and each file's header take the rest.
 				keptFiles := float64(int64(s.nodes)*(s.cacheBytes*63/64-1<<20)) / float64(s.fileBytes+1<<10)
-				f.want("four epochs", copies, 1.03*(4-3*keptFiles/float64(len(files))))
+				allowance := 1.03
+				if s.records {
+					allowance = 1.25 // even without eviction, rounding to blocks and chunks adds about a fifth
+				}
+				f.want("four epochs", copies, allowance*(4-3*keptFiles/float64(len(files))))
 			})
 		}
 	})

@@ -396,3 +396,7 @@ func TestChargeDoesNotSearchADeadDisk(t *testing.T) {
 		}
 	})
 }
+
+func (p watchedPolicy) ClassifyStored(obj chunk.Object, id chunk.ObjectID, _ int64) (evict.Class, int64) {
+	return p.Classify(obj, id)
+}
