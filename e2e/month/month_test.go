@@ -96,6 +96,11 @@ func (s *site) runDay(day int, e event) {
 			jobs[i].run(s, dir+jobs[i].name+"/")
 		}
 	}
+	if e.drains {
+		// A drain must fail if the data in use does not fit (C2). The pin and the stream fit on three nodes, but not
+		// together with the data of today's jobs.
+		time.Sleep(dayLength)
+	}
 	// A stream presses on the caches during the event. Events spare its node, which is also the seed of the others.
 	shards := s.put(dir+"stream/", 32, 2*mib)
 	mount := s.live[0].reader
@@ -143,6 +148,7 @@ func (s *site) awaitPin() time.Duration {
 type event struct {
 	name      string
 	losesData bool
+	drains    bool
 	run       func(s *site, n *node)
 }
 
@@ -157,12 +163,12 @@ var events = []event{
 		must(s.t, n.Start())
 		must(s.t, s.WaitMembers(nodes))
 	}},
-	{name: "join and drain", run: func(s *site, n *node) {
+	{name: "join and drain", drains: true, run: func(s *site, n *node) {
 		s.join()
 		s.awaitPin()
 		s.drain(n)
 	}},
-	{name: "drain and join", run: func(s *site, n *node) {
+	{name: "drain and join", drains: true, run: func(s *site, n *node) {
 		s.drain(n)
 		s.awaitPin()
 		s.join()
