@@ -176,7 +176,7 @@ func (a *admission) awaitEviction(req request, try func() bool) bool {
 		return false
 	case isRead && !req.room(l).fits(req.wanted) && !r.mayServe(req.Demand):
 		return true // the normal case for a dataset that exceeds the cache, so it must not wait for the turn
-	case isRead && r.stalls.exceeded():
+	case isRead && a.f.Blocks() > 1 && r.stalls.exceeded(): // a small file costs as much to store as one to evict
 		return false
 	}
 	start := time.Now()
