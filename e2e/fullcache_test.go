@@ -355,6 +355,8 @@ func TestFullCacheKeepsPinsDuringAJoin(t *testing.T) {
 func TestFullCacheDrains(t *testing.T) {
 	forEachShape(t, func(t *testing.T, s shape) {
 		f := startUsedCluster(t, s, 3)
+		// This makes the first node's unused data the oldest. The others' shares may or may not fit.
+		_, _ = f.c.Nodes[0].Run("warm", "--force", "--nodes", "n2,n3", bucketURI+"unused/")
 		files := f.dataset("d/", 0.4)
 		dirs := map[int]string{0: mountOn(t, f.c.Nodes[1], bucketURI+"d/", f.mountFlags()...)}
 		must(t, readAll(dirs, "d/", files))
