@@ -53,7 +53,7 @@ func (f *File) Store(run []chunk.Block, a evict.Arrival, direct bool) (err error
 }
 
 // storeSavedCopy stores blocks that a program has saved here and that their owner has yet to fetch. Unlike a reader's
-// copy, they are nowhere else in the cache, so they wait for the eviction of other copies and then of unused data.
+// copy, they are nowhere else in the cache, so they evict other copies, and then what any save may evict.
 func (f *File) storeSavedCopy(run []chunk.Block) error {
 	d := f.d
 	ctx, cancel := context.WithTimeout(context.Background(), maxRoomWait)
@@ -64,8 +64,8 @@ func (f *File) storeSavedCopy(run []chunk.Block) error {
 			return reject == nil
 		}
 		if !d.awaitInStore(ctx, request{wanted: want.total}, try) {
-			unused := evict.Demand{UpTo: evict.Idle, Expiry: d.expiry()}
-			d.awaitInStore(ctx, request{Demand: unused, wanted: want.total, exact: true, besideCopies: true}, try)
+			save := d.demand(f.class(), evict.Arrival{Cause: evict.Save}, evict.Past{})
+			d.awaitInStore(ctx, request{Demand: save, wanted: want.total, exact: true, besideCopies: true}, try)
 		}
 		return reject
 	}
@@ -183,8 +183,9 @@ func (a *admission) awaitEviction(req request, try func() bool) bool {
 	ctx, cancel := context.WithTimeout(context.Background(), maxRoomWait)
 	defer cancel()
 	if !d.awaitInStore(ctx, req, try) && req.room(d.space.read()).fits(req.wanted) {
-		// The room is there, but copies that are in use have taken it.
+		// The room is there, but copies that are in use have taken it. Only unused data gives way to those.
 		req.besideCopies = true
+		req.Demand = evict.Demand{UpTo: evict.Idle, Expiry: req.Expiry, OlderThan: req.OlderThan}
 		if !a.f.slideUntil(try) {
 			d.awaitInStore(ctx, req, try)
 		}

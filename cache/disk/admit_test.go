@@ -365,3 +365,17 @@ func TestUseOfAnOpenFileIsSaved(t *testing.T) {
 		}
 	})
 }
+
+// A rename copies a saved file, whose new name may belong to another node.
+func TestSavedCopyMayExceedTheRelayReserve(t *testing.T) {
+	withOwner(t, func(o *owner) {
+		o.epoch(ownedFiles("old", 1.1, 4), 0)
+		c := newContent("step/copy", 32*testBlock)
+		f := c.acquire(o, o.d)
+		defer f.Release()
+		o.receive(c, evict.Arrival{Cause: evict.Save}, noop)
+		if !f.Complete() {
+			o.Errorf("%d of 32 blocks await their owner", f.PresentBlocks())
+		}
+	})
+}

@@ -172,9 +172,6 @@ func (r *reclaimer) reclaim(ctx context.Context, req request) {
 
 // evictExactly evicts no more than req needs.
 func (r *reclaimer) evictExactly(ctx context.Context, req request) {
-	if req.besideCopies {
-		req.Demand = evict.Demand{UpTo: evict.Idle, Expiry: req.Expiry, OlderThan: req.OlderThan}
-	}
 	short := func(l levels) Amount {
 		need := req.wanted.Minus(req.room(l))
 		if req.wanted.Inodes == 0 {

@@ -18,7 +18,7 @@ type request struct {
 	wanted Amount
 
 	exact        bool // a caller waits, and leaves the batch for later writes to the background
-	besideCopies bool // the copies cannot be evicted, so unused data must make room instead
+	besideCopies bool // the space of copies does not count as room
 }
 
 // isRepeat reports whether the room is for data that has been downloaded repeatedly.
