@@ -399,8 +399,7 @@ func (e *examination) judgeRelay(ctx context.Context) *Exclusion {
 		}
 	}
 	// Blocks count as cached upstream even while they wait to be read from a slow disk.
-	_, mostlyReads := reference.disks()
-	if disk := reference.diskRate(); mostlyReads && disk > 0 && capacity > suspectFactor*disk {
+	if reference.isHeldUpByReads(capacity) {
 		return nil
 	}
 	return e.exclusion(Relay, Relaying, rate, capacity)

@@ -120,6 +120,21 @@ func (w *watch) diskRate() float64 {
 	return float64(work.Blocks+1) / work.Busy.Seconds()
 }
 
+// isHeldUpByReads reports whether the member's disks can be what delays a node that is able to receive at linkRate.
+func (w *watch) isHeldUpByReads(linkRate float64) bool {
+	const saturatedShare = 0.8 // of the time
+	work, mostlyReads := w.disks()
+	rate := w.diskRate()
+	if !mostlyReads || rate == 0 {
+		return false
+	}
+	// Reads queue at disks that are never idle. That needs no margin, which a test beside other traffic may not show.
+	if work.Busy.Seconds() >= saturatedShare*w.elapsed().Seconds() {
+		return linkRate > rate
+	}
+	return linkRate > suspectFactor*rate
+}
+
 // slowDisk returns the rates of the member's disks and of the reference's, if the former are slower by diskFactor.
 // Otherwise it returns zeros. cached says that the late request needs no write.
 func (w *watch) slowDisk(reference *watch, cached bool) (rate, usual float64) {
