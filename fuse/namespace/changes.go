@@ -8,7 +8,6 @@ import (
 
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse/dirlog"
-	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -55,14 +54,6 @@ func (w *watermark) floor(r ref) time.Time {
 		return w.others
 	}
 	return w.at
-}
-
-// covers reports whether all metadata from before a write has expired, so that the write need not count as a change.
-// No metadata lives longer than longestTTL.
-func (w *watermark) covers(written, now time.Time, longestTTL time.Duration) bool {
-	expiredInMount := !written.After(w.others)
-	kernelLags := now.Before(w.settles) && now.Sub(written) < longestTTL
-	return expiredInMount && !kernelLags
 }
 
 // mayRiseSoon reports whether changes arrive regularly and the next is due: the last one is between half and twice the
@@ -255,82 +246,6 @@ func (s *source) hides(d *directory, r result) bool {
 // hidesRecord reports whether a record must be revealed before a listing or lookup shows it. d.mu must be held.
 func (s *source) hidesRecord(d *directory, index uint32) bool {
 	return d.history.hides(index) || (d.history.batchOf(index) != nil && !s.samples.isSample(ref{d.log, index}))
-}
-
-// A novelty says how a new record relates to what the mount knew about its name.
-type novelty struct {
-	suppliesETag bool // it only completes the previous record
-	replaces     bool // it contradicts the previous record, or completes one that is a hidden change
-	appeared     bool // the name was known to be missing
-}
-
-// noveltyOf compares e with the previous record of its name. d.mu must be held.
-func (d *directory) noveltyOf(e tree.Entry, previous uint32) novelty {
-	old := d.log.View(previous, false)
-	suppliesETag := old.NoETag && old.Size == e.Size
-	// If the previous record is a change that no program has seen, the new one must take its place as that change.
-	return novelty{
-		suppliesETag: suppliesETag,
-		replaces:     !suppliesETag || d.history.hides(previous),
-		appeared:     d.history.batchOf(previous) != nil,
-	}
-}
-
-// put is like [dirlog.Dir.Put], but also records whether e is a change. d.mu must be held.
-func (s *source) put(d *directory, e tree.Entry, at time.Time, gen dirlog.Generation) (uint32, error) {
-	previous, known := d.log.Find(e.Name)
-	index, added, err := d.log.Put(e, at, gen)
-	if !added || !s.changes.enabled {
-		return index, err
-	}
-	var n novelty
-	if known {
-		n = d.noveltyOf(e, previous)
-	} else {
-		n.appeared = d.history.allKnown || s.missing.Contains(missingKey{d.log, gen, e.Name})
-	}
-	mark := s.changes.current()
-	if at.Before(mark.at) && !n.suppliesETag {
-		d.noteLate(index, mark)
-	}
-	v := d.log.View(index, false)
-	mayBeSample := e.Kind == tree.File && s.mayBeSample(v)
-	if mayBeSample && !known {
-		s.samples.count(v.Name)
-	}
-
-	now := time.Now()
-	by := now // a change that the mount has observed may have happened at any time until now
-	if !n.replaces && !n.appeared {
-		// The mount sees this name for the first time, so only the modification time of a file can tell.
-		by = s.changes.writtenBy(e.ModTime)
-		if e.Kind != tree.File || mark.covers(by, now, s.longestTTL()) {
-			return index, nil
-		}
-	}
-	if mayBeSample && !n.replaces {
-		// A growing dataset gains samples all the time. They are kept apart, so that showing one expires nothing.
-		s.addChange(d, &d.history.batchAt(at, index).hiddenChanges, index, e.Name, by)
-	} else {
-		s.addChange(d, d.history.hiddenFrom(index), index, e.Name, by)
-	}
-	return index, nil
-}
-
-// noteLate marks a record whose response is older than the watermark. The name may have been deleted since then. The
-// directory's listing would now include it, and so must not count as newer than the watermark. d.mu must be held.
-func (d *directory) noteLate(index uint32, mark *watermark) {
-	d.history.late.set(index)
-	if !d.listed.Before(mark.at) {
-		d.listed = mark.at.Add(-1)
-	}
-}
-
-// putLocking is like put, but takes d.mu.
-func (s *source) putLocking(d *directory, e tree.Entry, at time.Time, gen dirlog.Generation) (uint32, error) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return s.put(d, e, at, gen)
 }
 
 // remove is like [dirlog.Dir.Remove], but also records the change. d.mu must be held.

@@ -36,6 +36,7 @@ func TestPutFindsChanges(t *testing.T) {
 	for name, c := range map[string]struct {
 		puts                entries
 		listed, sought, old bool // the directory was listed; the name was missing; the responses are old
+		untracked           bool
 		want                putResult
 	}{
 		"old file":       {puts: entries{file("a", "x", 1)}},
@@ -45,6 +46,7 @@ func TestPutFindsChanges(t *testing.T) {
 		"not in listing": {puts: entries{file("a", "x", 1)}, listed: true, want: hidden},
 		"was missing":    {puts: entries{file("a", "x", 1)}, sought: true, want: hidden},
 		"overwritten":    {puts: entries{file("a", "x", 1), file("a", "y", 1)}, want: hidden},
+		"untracked":      {puts: entries{file("a", "x", 1), file("a", "y", 1)}, untracked: true},
 		"resized":        {puts: entries{file("a", "", 1), file("a", "x", 2)}, want: hidden},
 		"ETag":           {puts: entries{file("a", "", 1), file("a", "x", 1)}},
 		"ETag of change": {puts: entries{file("a", "", 1), file("a", "x", 1)}, listed: true, want: hidden},
@@ -53,7 +55,11 @@ func TestPutFindsChanges(t *testing.T) {
 		"late":           {puts: entries{file("a", "x", 1)}, old: true, want: putResult{late: true}},
 		"late ETag":      {puts: entries{file("a", "", 1), file("a", "x", 1)}, old: true},
 	} {
-		run(t, ModeAuto, nil, func(f fixture) {
+		mode := ModeAuto
+		if c.untracked {
+			mode = ModeTTL
+		}
+		run(t, mode, nil, func(f fixture) {
 			s, d := f.ns.src, stateOf(f.ns.src.Store.Root())
 			d.mu.Lock()
 			defer d.mu.Unlock()
