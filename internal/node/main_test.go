@@ -22,7 +22,6 @@ import (
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
 
-	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/config"
@@ -66,7 +65,10 @@ func needMounts(t *testing.T) {
 // newOrigin starts an S3 server with files in the bucket "data".
 func newOrigin(t *testing.T, files map[string][]byte) *s3test.Server {
 	t.Helper()
-	s, err := s3test.New(s3test.Config{Dir: t.TempDir(), Buckets: []string{"data"}, Wrap: delayHedges})
+	var s *s3test.Server
+	serve := func(w http.ResponseWriter, r *http.Request) { serveCountingOnce(s, w, r) }
+	wrap := func(http.Handler) http.Handler { return delayHedges(http.HandlerFunc(serve)) }
+	s, err := s3test.New(s3test.Config{Dir: t.TempDir(), Buckets: []string{"data"}, Wrap: wrap})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -86,17 +88,6 @@ func newOrigin(t *testing.T, files map[string][]byte) *s3test.Server {
 		}
 	}
 	return s
-}
-
-// delayHedges gives a request that is late on a busy machine time to win against its hedge, so that tests can
-// count requests exactly. TestCostOfHedges in e2e bounds the hedges without this delay.
-func delayHedges(next http.Handler) http.Handler {
-	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if strings.HasSuffix(r.UserAgent(), "(hedge)") && backoff.Sleep(r.Context(), 2*time.Second) != nil {
-			return
-		}
-		next.ServeHTTP(w, r)
-	})
 }
 
 func put(t *testing.T, s *s3test.Server, key string, data []byte) {

@@ -33,7 +33,7 @@ type Hub struct {
 	APIQuota  atomic.Int64 // if positive, the rate limit: the API calls that each token may make
 	Resolves  atomic.Int64 // requests for file contents to the Hub itself
 	Throttle  atomic.Int64 // if positive, file requests get a 429 that announces a reset in this many seconds
-	CDNBytes  atomic.Int64 // bytes requested from the CDN
+	CDNBytes  atomic.Int64 // bytes requested from the CDN, except by hedges, which repeat a counted request
 	URLSerial atomic.Int64 // changing it expires all CDN URLs
 
 	mux    *http.ServeMux
@@ -220,6 +220,8 @@ func (h *Hub) serveCDN(w http.ResponseWriter, r *http.Request) {
 	data := repo.lookup(r.FormValue("commit")).files[r.FormValue("path")]
 	first, last := 0, len(data)-1
 	_, _ = fmt.Sscanf(r.Header.Get("Range"), "bytes=%d-%d", &first, &last)
-	h.CDNBytes.Add(int64(last - first + 1))
+	if !strings.HasSuffix(r.UserAgent(), "(hedge)") {
+		h.CDNBytes.Add(int64(last - first + 1))
+	}
 	http.ServeContent(w, r, "", time.Time{}, bytes.NewReader(data))
 }
