@@ -167,3 +167,6 @@ func TestAbandonedVectorReadKeepsBuffers(t *testing.T) {
 		synctest.Wait()
 	})
 }
+
+// Without these methods, a file would silently use one buffered call for each block.
+var _, _ vectorFile = osFile{}, timeoutFile{}

@@ -313,3 +313,12 @@ with contextlib.suppress(OSError), open("array", "w+b") as f:
 		t.Errorf("notices = %q", got)
 	}
 }
+
+// The closing process may have opened the file for a child that was killed before it wrote.
+func TestEmptiedFileKeepsPreviousVersion(t *testing.T) {
+	m := newMount(t)
+	m.ok(os.WriteFile(m.origin+"f", []byte("good"), 0o644))
+	m.ok(m.python(`os.close(os.open("f", os.O_WRONLY|os.O_TRUNC))`).Run())
+	m.wantStored("f", "")
+	m.wantCopies("previous-*", "good")
+}

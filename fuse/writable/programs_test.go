@@ -355,3 +355,31 @@ os.kill(os.getpid(), 9)`).Run()
 		m.wantCopies("previous-*", "ab")
 	}
 }
+
+// A close leaves the store only to the process that has opened the same handle, not to any other writer.
+func TestCloseStoresBesideOtherWriters(t *testing.T) {
+	for name, c := range map[string]struct{ parent, child string }{
+		"the opener of another handle": {child: `os.close(fd); fd = os.open("f", os.O_WRONLY)`},
+		"another heir": {parent: `closed, announce = os.pipe()
+if os.fork():
+    os.close(fd)
+    os.write(announce, b".")
+    sys.exit(os.wait()[1] != 0)
+os.read(closed, 1)
+os.write(fd, b"p")`},
+	} {
+		m := newMount(t)
+		err := m.python(`fd = os.open("f", os.O_WRONLY|os.O_CREAT)
+`+c.parent+`
+if os.fork() == 0:
+    `+c.child+`
+    os.pwrite(fd, b"child", 0)
+    os.close(fd)
+    os._exit(0)
+os.wait()
+assert open(sys.argv[1]).read() == "child"`, m.origin+"f").Run()
+		if err != nil {
+			t.Errorf("beside %s: %v", name, err)
+		}
+	}
+}

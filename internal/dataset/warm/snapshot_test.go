@@ -68,13 +68,14 @@ func TestSnapshotsArePinnedSeparately(t *testing.T) {
 }
 
 func TestSnapshotManifestStaysUntilItsLastPin(t *testing.T) {
-	withCluster(t, 1, map[string]int64{"a/f": mib, "b/f": mib}, func(t *testing.T, c *testCluster) {
+	withCluster(t, 1, map[string]int64{"a/f": mib, "b/f": mib, "c/f": 1}, func(t *testing.T, c *testCluster) {
 		c.createSnapshot("v1")
+		c.run(&Target{Sources: []string{"s3://b/c/"}, PinFor: durationpb.New(time.Hour)}, PhaseCached) // unrelated
 		sources := []string{"s3://b/a/", "s3://b/b/"}
 		c.run(&Target{Sources: sources, Snapshot: "v1", PinFor: durationpb.New(time.Hour)}, PhaseCached)
 		expect(t, "evicted bytes", c.apply(Evict, &Target{Sources: sources[:1], Snapshot: "v1"}).CachedBytes, mib)
-		expect(t, "pins", c.pins(), "[b/@v1 v1@v1]")
+		expect(t, "pins", c.pins(), "[b/@v1 c/@ v1@v1]")
 		c.apply(Unpin, &Target{Sources: sources[1:], Snapshot: "v1"})
-		expect(t, "pins", c.pins(), "[]")
+		expect(t, "pins", c.pins(), "[c/@]")
 	})
 }

@@ -11,6 +11,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/internal/report"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // Each case is a situation in which the usual advice for the cause would not help.
@@ -88,6 +89,64 @@ func TestBusyLinkIsBlamedOnlyForUncachedData(t *testing.T) {
 			if blamed != (from == activity.FromOrigin && age == time.Second) {
 				t.Errorf("data from %v, link busy %v ago: %s; %s", from, age, reason, advice)
 			}
+		}
+	}
+}
+
+// The verdict on the waits must not change with a circumstance that has nothing to do with their cause.
+func TestVerdictIgnoresUnrelatedConditions(t *testing.T) {
+	now := time.Now()
+	for name, unrelated := range map[string]Conditions{
+		"outage":          {OriginDownSince: now},
+		"old upload":      {Upload: &report.Upload{AgeSeconds: 3600}},
+		"busy link":       {BusyForPeers: now},
+		"peer durability": {PeerDurability: true},
+		"warm-up":         {LastWarmUp: now},
+		"contended cache": {Sizes: func() Sizes { return Sizes{Contended: true} }},
+	} {
+		c := Counters{Active: time.Minute}
+		c.Waited[activity.CPU] = time.Minute
+		c.Bytes[activity.FromOrigin] = 1 << 30
+		want := fmt.Sprintln(judgeWaits(c, Conditions{}))
+		if got := fmt.Sprintln(judgeWaits(c, unrelated)); got != want {
+			t.Errorf("%s: got %q, want %q", name, got, want)
+		}
+	}
+}
+
+func TestVerdictOnWaits(t *testing.T) {
+	smallFiles := Counters{Opens: manyFiles, OpenedBytes: manyFiles << 10}
+	largeFiles := Counters{Opens: manyFiles, OpenedBytes: manyFiles << 30}
+	checkedFiles := largeFiles
+	checkedFiles.OriginRequests[objstore.OpHead] = manyFiles
+	outage := Conditions{OriginDownSince: time.Now(), Sizes: func() Sizes { return Sizes{Listed: 1} }}
+	inMemory := Conditions{CacheInMemory: true}
+	names := func(n Names) Conditions { return Conditions{Names: n} }
+	for name, tt := range map[string]struct {
+		cause activity.Cause // of a minute of waiting
+		c     Counters
+		now   Conditions
+		want  string // a regular expression
+	}{
+		"unrelated error": {activity.CPU, Counters{Errors: 1}, Conditions{}, "^cpu"},
+		"brief waits":     {activity.Disk, Counters{Active: 4 * time.Minute}, inMemory, "^loader"},
+		"busy link":       {activity.Origin, Counters{}, Conditions{BusyForPeers: time.Now()}, "--unshared"},
+		"failed disk":     {activity.Disk, Counters{}, Conditions{DiskFailed: true}, "repair"},
+		"outage":          {activity.Origin, Counters{}, outage, checkOrigin},
+		"one file":        {activity.Origin, Counters{Opens: 1, OpenedBytes: 1 << 10}, Conditions{}, "warm`$"},
+		"large files":     {activity.Peers, largeFiles, Conditions{}, "other nodes$"},
+		"small files":     {activity.Peers, smallFiles, Conditions{}, "more workers$"},
+		"slow saves":      {activity.Upload, smallFiles, Conditions{}, "peer`$"},
+		"checked opens":   {activity.Metadata, checkedFiles, names(Names{Authorizes: true}), "each open of a large"},
+		"unchecked opens": {activity.Metadata, largeFiles, Conditions{}, "fewer names"},
+		"snapshot":        {activity.Metadata, largeFiles, names(Names{Consistency: "ttl", Snapshot: true}), "names$"},
+	} {
+		tt.c.Active = max(tt.c.Active, time.Minute)
+		tt.c.Waited[tt.cause] = time.Minute
+		tt.c.Bytes[activity.FromOrigin] = 1
+		got := strings.TrimSpace(fmt.Sprintln(judgeWaits(tt.c, tt.now)))
+		if !regexp.MustCompile(tt.want).MatchString(got) {
+			t.Errorf("%s: got %q, want %q", name, got, tt.want)
 		}
 	}
 }
