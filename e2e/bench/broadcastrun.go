@@ -51,6 +51,7 @@ type groupResult struct {
 	OriginCopies float64
 	HedgedCopies float64 // the part of OriginCopies that owners requested to replace late responses
 	VictimShare  float64 `json:",omitempty"` // of the data, that the node with the fault had read by then
+	MachineCPU   float64 `json:",omitempty"` // the share of the machine's CPU time that was in use
 	Timeline     string  `json:"-"`          // path of the file that traceLinks wrote; printed on stderr
 }
 
@@ -91,7 +92,11 @@ func (b *bench) restoreOnGroup(r groupRestore) (result groupResult, err error) {
 			return err
 		}
 		stop := b.traceLinks(c, b.mbit)
-		result, err = run.measure(c, b.mbit)
+		busy, err := machineShare(func() (err error) {
+			result, err = run.measure(c, b.mbit)
+			return err
+		})
+		result.MachineCPU = busy
 		result.Timeline = stop()
 		return err
 	})

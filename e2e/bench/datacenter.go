@@ -112,7 +112,7 @@ func datacenterRow(measure, name string, row siteShape, run func(*site) (float64
 }
 
 var (
-	datacenterRestore25  = datacenterRow("dc_restore_efficiency", "chart", chartShape(4, 12, 80), (*site).restore)
+	datacenterRestore25  = datacenterRow("dc_restore_efficiency", "chart", chartShape(4, 12, 110), (*site).restore)
 	datacenterRestore100 = datacenterRow("dc_restore_efficiency", "large", largeShape(4, 28, 250), (*site).restore)
 	datacenterWarm       = datacenterRow("dc_warm_efficiency", "large", largeShape(3, 38, 150), (*site).warmUp)
 	datacenterSave       = datacenterRow("dc_save_efficiency", "chart", chartShape(8, 3, 150), (*site).save)

@@ -13,6 +13,7 @@ import (
 const (
 	sizingSmallFiles = 4000
 	sizingReaders    = 8
+	gibPer100Gbit    = 100e9 / 8 / (1 << 30)
 )
 
 // A sizingSet is a directory of equal files, and the unit in which its cost is given.
@@ -27,14 +28,9 @@ type sizingSet struct {
 // data. The origin uses plain HTTP and peers use TLS. The readers' own CPU time is not counted.
 func (b *bench) sizing() error {
 	return withFileStore(func(s *fileStore) error {
-		if err := s.addShards("train", jobShards, jobShardMB); err != nil {
+		shards, err := addSizingShards(s)
+		if err != nil {
 			return err
-		}
-		shards := sizingSet{prefix: "/train", unit: "gib"}
-		for i := range jobShards {
-			key := "train/" + shardName(i)
-			shards.keys = append(shards.keys, key)
-			shards.units += float64(len(s.files[key].data)) / (1 << 30)
 		}
 		images := sizingSet{prefix: "/images", unit: "small_file", units: sizingSmallFiles}
 		for i := range sizingSmallFiles {
@@ -44,8 +40,52 @@ func (b *bench) sizing() error {
 				return err
 			}
 		}
-		return b.compare(func(t *trial) error { return errors.Join(shards.measure(s, t), images.measure(s, t)) })
+		return b.compare(func(t *trial) error {
+			cores, err := shards.cores(s, t.build, "--peer-plaintext-data")
+			t.record("plaintext_cores_for_100_gbit", cores, "cores", nil)
+			return errors.Join(err, shards.measure(s, t), images.measure(s, t))
+		})
 	})
+}
+
+// compareCores tells whether a change in the published number of cores is due to the code or to the machine.
+func (b *bench) compareCores() error {
+	return withFileStore(func(s *fileStore) error {
+		shards, err := addSizingShards(s)
+		if err != nil {
+			return err
+		}
+		return b.compare(func(t *trial) error {
+			cores, err := shards.cores(s, t.build)
+			t.record("cores_for_100_gbit", cores, "cores", nil)
+			return err
+		})
+	})
+}
+
+func addSizingShards(s *fileStore) (sizingSet, error) {
+	shards := sizingSet{prefix: "/train", unit: "gib"}
+	if err := s.addShards("train", jobShards, jobShardMB); err != nil {
+		return shards, err
+	}
+	for i := range jobShards {
+		key := "train/" + shardName(i)
+		shards.keys = append(shards.keys, key)
+		shards.units += float64(len(s.files[key].data)) / (1 << 30)
+	}
+	return shards, nil
+}
+
+// cores extrapolates how many a node needs to receive shards from its peers and send to them at 100 Gbit/s.
+func (set sizingSet) cores(s *fileStore, build string, flags ...string) (cores float64, _ error) {
+	t := trial{build: build}
+	err := set.measure(s, &t, flags...)
+	for _, c := range t.costs {
+		if c.name == "peer_cpu_s_per_gib" || c.name == "sender_cpu_s_per_gib" {
+			cores += c.value * gibPer100Gbit
+		}
+	}
+	return cores, err
 }
 
 func writeImage(w io.Writer) error {
@@ -54,8 +94,10 @@ func writeImage(w io.Writer) error {
 }
 
 // measure reads the set on its owner, again after a restart, and then on a node that owns nothing.
-func (set sizingSet) measure(s *fileStore, t *trial) error {
-	return with(buildCluster(t.build, 1, s), func(c *cluster.Cluster) error {
+func (set sizingSet) measure(s *fileStore, t *trial, flags ...string) error {
+	opts := buildCluster(t.build, 1, s)
+	opts.Flags = append(opts.Flags, flags...)
+	return with(opts, func(c *cluster.Cluster) error {
 		c.Origin.SetProfile(s3Profile)
 		owner := c.Nodes[0]
 		read := func(source string, reader *cluster.Node) error {

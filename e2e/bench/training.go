@@ -127,6 +127,12 @@ func trainingRows() []trainingRow {
 	}
 }
 
+// slowBucketRow returns the row whose origin delivers half of the demand.
+func slowBucketRow() trainingRow {
+	rows := trainingRows()
+	return rows[slices.IndexFunc(rows, func(r trainingRow) bool { return r.name == "cap40" })]
+}
+
 // trainingOptions holds the flags of the training groups.
 type trainingOptions struct {
 	rows, systems string
@@ -218,8 +224,7 @@ func (b *bench) trainingStart() error {
 }
 
 func (b *bench) restoreOnEachSystem(s *loaderServer) error {
-	rows := trainingRows()
-	row := rows[slices.IndexFunc(rows, func(r trainingRow) bool { return r.name == "cap40" })]
+	row := slowBucketRow()
 	for _, system := range []string{systemLocal, systemDirect, systemParallel, systemRclone, systemShardwell} {
 		var seconds []float64
 		for round := range b.rounds {

@@ -72,6 +72,7 @@ type trainingRun struct {
 	round  int
 	server *loaderServer
 	trace  bool
+	flags  []string // further ones for the nodes
 
 	store   *fileStore
 	cluster *cluster.Cluster
@@ -130,8 +131,9 @@ func (r *trainingRun) withNodes(build string, f func() error) error {
 			return err
 		}
 		opts := buildCluster(build, 0, s)
-		opts.CacheSize = r.cacheSize()
+		opts.CacheSize = fmt.Sprint(r.cacheBytes())
 		opts.Flags = append(opts.Flags, "--memory", "1Gi")
+		opts.Flags = append(opts.Flags, r.flags...)
 		return with(opts, func(c *cluster.Cluster) error {
 			r.cluster = c
 			if err := r.start(); err != nil {
@@ -142,10 +144,8 @@ func (r *trainingRun) withNodes(build string, f func() error) error {
 	})
 }
 
-// cacheSize returns the bytes of one node's cache, in decimal.
-func (r *trainingRun) cacheSize() string {
-	return fmt.Sprint(int64(r.cacheShare * float64(r.datasetBytes())))
-}
+// cacheBytes returns the size of one node's cache.
+func (r *trainingRun) cacheBytes() int64 { return int64(r.cacheShare * float64(r.datasetBytes())) }
 
 func (r *trainingRun) start() error {
 	// Nodes that measure the origin's latency must never see it without its profile.
@@ -198,7 +198,8 @@ func (r *trainingRun) attach(n *cluster.Node, prefix string) (string, error) {
 			return []string{
 				"mount", ":s3:" + path, dir, fmt.Sprint("--read-only=", !writable), "--s3-no-check-bucket",
 				"--s3-provider", "Other", "--s3-env-auth", "--s3-endpoint", r.cluster.Origin.Endpoint(),
-				"--cache-dir", n.CacheDir, "--vfs-cache-mode", "full", "--vfs-cache-max-size", r.cacheSize() + "B",
+				"--cache-dir", n.CacheDir, "--vfs-cache-mode", "full",
+				"--vfs-cache-max-size", fmt.Sprint(r.cacheBytes(), "B"),
 				"--vfs-cache-poll-interval", "1s", "--vfs-read-ahead", "64M", "--vfs-fast-fingerprint",
 				"--no-modtime", "--no-checksum", "--dir-cache-time", "1h",
 			}

@@ -1,0 +1,85 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"time"
+)
+
+const (
+	fullEpochs = 4
+	// fullProtection is a --protect-for that a run can wait for. Like the default, it outlasts an epoch.
+	fullProtection = 30 * time.Second
+	// fullMemory is too little to stand in for a disk that refuses the dataset.
+	fullMemory = "256Mi"
+)
+
+// trainingFull returns a group that runs the row cap40 on caches that are full of other mounted data. That data
+// expires before the job starts, unless protection is zero.
+func trainingFull(name string, protection time.Duration) func(*bench) error {
+	return func(b *bench) error {
+		row := slowBucketRow()
+		row.name = name
+		row.epochs = fullEpochs
+		row.shardsPerRank = cmp.Or(b.training.shardsPerRank, row.shardsPerRank)
+		c := row.on(systemShardwell)
+		return withLoaderServer([]string{trainingWorkload}, func(s *loaderServer) error {
+			results := make(trainingResults)
+			for round := range b.rounds {
+				run := trainingRun{trainingCase: c, round: round, server: s, trace: b.training.trace}
+				result, err := run.measureOnFullCaches(protection)
+				if err != nil {
+					return err
+				}
+				results[c] = append(results[c], result)
+			}
+			b.emitTrainingRow(row, []string{systemShardwell}, results)
+			return nil
+		})
+	}
+}
+
+func (r *trainingRun) measureOnFullCaches(protection time.Duration) (result trainingResult, _ error) {
+	dir, err := os.MkdirTemp("", "bench-other")
+	if err != nil {
+		return nil, err
+	}
+	defer os.RemoveAll(dir)
+	r.flags = []string{"--origin-dir", dir, "--memory", fullMemory}
+	if protection > 0 {
+		r.flags = append(r.flags, "--protect-for", protection.String())
+	}
+	err = r.withNodes("", func() error {
+		if err := r.cluster.Fill(dir, r.cacheBytes(), true); err != nil {
+			return err
+		}
+		time.Sleep(protection + time.Second)
+		for number := 1; number <= r.epochs; number++ {
+			epoch, err := r.epoch(number)
+			if err != nil {
+				return fmt.Errorf("epoch %d: %w", number, err)
+			}
+			result = append(result, epoch)
+			if err := r.remount(); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return result, err
+}
+
+// remount empties the mounts' page cache, which could otherwise hold this small dataset. The nodes take turns, so
+// that the dataset stays mounted.
+func (r *trainingRun) remount() error {
+	for _, n := range r.members {
+		if _, err := n.Run("umount", n.data); err != nil {
+			return err
+		}
+		if _, err := n.Run("mount", "s3://"+bucket+"/"+trainingPrefix, n.data, "--node-settings"); err != nil {
+			return err
+		}
+	}
+	return nil
+}
