@@ -65,22 +65,13 @@ func (r *results) NoCacheRestore() float64 {
 	return min(r.Value("restore_s direct"), r.Value("restore_s parallel"))
 }
 
-// Epochs lists the utilization in the first n epochs.
-func (r *results) Epochs(row, system string, n int) string {
+// Epochs lists the utilization in the given epochs, which count from 1.
+func (r *results) Epochs(row, system string, epochs ...int) string {
 	var values []string
-	for epoch := range n {
-		values = append(values, percent(r.Utilization(row, system, epoch+1)))
+	for _, epoch := range epochs {
+		values = append(values, percent(r.Utilization(row, system, epoch)))
 	}
 	return strings.Join(values, ", ")
-}
-
-// Row returns a table cell for each system, and one for the version.
-func (r *results) Row(row string) string {
-	cells := []string{
-		r.Epochs(row, "local", 1), r.Epochs(row, "direct", 1), r.Epochs(row, "parallel", 1),
-		r.Epochs(row, "rclone", 1), r.Epochs(row, "shardwell", 3), r.Versions(),
-	}
-	return strings.Join(cells, " | ")
 }
 
 // GETs returns the number of GET requests with any status in a first epoch.
@@ -103,17 +94,17 @@ func (r *results) FetchedPerNeeded(name string) float64 {
 }
 
 // A shape is the cluster of a run on a slowed clock.
-type shape struct{ nodes, gbit, gib float64 }
+type shape struct{ Nodes, gbit, gib float64 }
 
 func (s shape) String() string {
-	return fmt.Sprintf("%g × %g GiB at %g Gbit/s", s.nodes, s.gib, s.gbit)
+	return fmt.Sprintf("%g × %g GiB at %g Gbit/s", s.Nodes, s.gib, s.gbit)
 }
 
 // Shape reads the cluster from a measure's detail, because flags can change it.
 func (r *results) Shape(name string) (s shape) {
 	var skipped string
 	_, err := fmt.Sscanf(r.Find(name).Detail, "%s %g nodes with %g Gbit/s, %s of memory, %s drives and %g GiB",
-		&skipped, &s.nodes, &s.gbit, &skipped, &skipped, &s.gib)
+		&skipped, &s.Nodes, &s.gbit, &skipped, &skipped, &s.gib)
 	if err != nil {
 		r.missing = errors.Join(r.missing, fmt.Errorf("read the cluster of %q: %w", name, err))
 	}
@@ -131,10 +122,39 @@ func (r *results) DirectSeconds(name string) float64 { return r.Seconds(name) * 
 // Slowdown turns a ratio of speeds into one of times.
 func (r *results) Slowdown(name string) float64 { return 1 / r.Value(name) }
 
-// LinkShare returns each node's rate as a share of its link. A warm-up's own value can be a share of the drives.
-func (r *results) LinkShare(name string) float64 {
-	s := r.Shape(name)
-	return s.gib / r.Seconds(name) / (s.gbit * gibPerGbit)
+// Copies returns how many times the origin sent the data.
+func (r *results) Copies(name string) string {
+	return fmt.Sprintf("%.2f", r.median(name, func(e round) float64 { return e.OriginCopies }))
+}
+
+// NoCacheShared returns the baseline of a shared restore on a slowed clock. That of a sharded restore on the same
+// cluster serves, because without a cache it does not matter whether the nodes download the same bytes.
+func (r *results) NoCacheShared(name string) string {
+	const sharded = "dc_sharded_over_direct unshared"
+	if r.Shape(name) != r.Shape(sharded) {
+		return "–"
+	}
+	return seconds(r.DirectSeconds(sharded))
+}
+
+// A broadcast is a restore of one file from an origin that has one link like each node's.
+type broadcast struct {
+	Nodes, Mbit, MiB        float64
+	Seconds, NoCacheSeconds float64
+}
+
+// Broadcast turns a broadcast's efficiency back into times.
+func (r *results) Broadcast(name string) (b broadcast) {
+	l := r.Find(name)
+	_, err := fmt.Sscanf(l.Detail, "%g nodes at %g Mbit/s read 1 x %g MiB", &b.Nodes, &b.Mbit, &b.MiB)
+	if err != nil {
+		r.missing = errors.Join(r.missing, fmt.Errorf("read the cluster of %q: %w", name, err))
+	}
+	const payloadShare = 1448.0 / 1514 // of an Ethernet frame, as in bench
+	oneCopy := b.MiB * (8 << 20) / (b.Mbit * 1e6 * payloadShare)
+	b.Seconds = oneCopy / l.Value
+	b.NoCacheSeconds = oneCopy * b.Nodes
+	return b
 }
 
 // WholeUtilization includes the wait for the first batch, which the measure's own value omits.
@@ -164,11 +184,8 @@ func (r *results) BestRival(workload string) string {
 	return fmt.Sprintf("%s (%s)", seconds(r.CPU(workload, best)), best)
 }
 
-// Rivals returns a new table row with each client's CPU time and memory, or nothing if the workload has no result.
+// Rivals returns a new table row with each client's CPU time and memory.
 func (r *results) Rivals(title, workload string) string {
-	if !r.Has(rivalName(workload, "shardwell")) {
-		return ""
-	}
 	row := "\n| " + title
 	for _, system := range []string{"shardwell", "parallel", "s5cmd", "rclone"} {
 		cell := "–"
@@ -194,6 +211,13 @@ func (r *results) Sizing(source string) string {
 func (r *results) Cores(gbit float64) string {
 	perGiB := r.Value("peer_cpu_s_per_gib") + r.Value("sender_cpu_s_per_gib")
 	return fmt.Sprintf("%.0f", perGiB*gbit*gibPerGbit)
+}
+
+// Processor names the one on which Cores was measured. A machine has the form "2 cores (PROCESSOR, Linux 6.9)".
+func (r *results) Processor() string {
+	_, name, _ := strings.Cut(r.Find("peer_cpu_s_per_gib").Machine, "(")
+	name, _, _ = strings.Cut(name, ", Linux")
+	return strings.NewReplacer("(R)", "", "(TM)", "", " Processor", "").Replace(name)
 }
 
 // PeakMiB returns the larger of a daemon's peaks of resident memory with large and with small files.

@@ -56,15 +56,30 @@ func (r *results) chart(title string, panels ...panel) []byte {
 	return draw(fmt.Sprintf("%s (version %s)", title, r.Versions()), panels...)
 }
 
-// execute runs a template, which must name the version after its last figure.
 func (r *results) execute(name string) []byte {
 	var b bytes.Buffer
 	err := templates.ExecuteTemplate(&b, name, r)
-	if err == nil && r.Versions() != "" {
-		err = fmt.Errorf("template %s shows a figure without its version", name)
-	}
 	r.missing = errors.Join(r.missing, err)
 	return b.Bytes()
+}
+
+// page runs a template, which must name the version after its last figure.
+func (r *results) page(name string) []byte {
+	text := r.execute(name)
+	if r.Versions() != "" {
+		r.missing = errors.Join(r.missing, fmt.Errorf("template %s shows a figure without its version", name))
+	}
+	return text
+}
+
+// readme renews the generated parts of a README. The part "version" gets the versions of all the others.
+func (r *results) readme(text []byte) []byte {
+	text = generated.ReplaceAllFunc(text, func(part []byte) []byte {
+		name := string(generated.FindSubmatch(part)[1])
+		return fmt.Appendf(nil, "<!-- figures: %s -->%s<!-- end -->", name, r.execute(name))
+	})
+	const version = "<!-- figures: version -->"
+	return bytes.ReplaceAll(text, []byte(version), []byte(version+r.Versions()))
 }
 
 // render returns the generated files by their paths in the repository. It fails if a required measure is missing.
@@ -75,8 +90,8 @@ func (r *results) render(root string) (map[string][]byte, error) {
 	}
 	files := map[string][]byte{
 		resultsFile:                 encoded,
-		"docs/benchmarks.md":        r.execute("benchmarks.tmpl"),
-		"docs/benchmark-details.md": r.execute("details.tmpl"),
+		"docs/benchmarks.md":        r.page("benchmarks.tmpl"),
+		"docs/benchmark-details.md": r.page("details.tmpl"),
 		"docs/images/results.svg": r.chart("A job on four nodes consumes 80 MB/s, and its bucket delivers 40 MB/s",
 			r.restorePanel(),
 			r.epochPanel("Accelerator utilization, first epoch", "cap40", 1),
@@ -91,10 +106,7 @@ func (r *results) render(root string) (map[string][]byte, error) {
 		if err != nil {
 			return nil, err
 		}
-		files[readme] = generated.ReplaceAllFunc(text, func(part []byte) []byte {
-			name := string(generated.FindSubmatch(part)[1])
-			return fmt.Appendf(nil, "<!-- figures: %s -->%s<!-- end -->", name, r.execute(name))
-		})
+		files[readme] = r.readme(text)
 	}
 	return files, r.missing
 }

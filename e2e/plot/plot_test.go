@@ -77,6 +77,7 @@ func TestInvalidRunsAreNotPublished(t *testing.T) {
 	for _, fields := range []string{
 		`"measure":"dc_warm_efficiency","evidence":[{"machineBusiest":0.5},{"machineBusiest":0.91}]`,
 		`"measure":"save_lost_s","evidence":[{"MachineCPU":0.81}]`,
+		`"measure":"broadcast_efficiency","evidence":[{"Seconds":[1,2],"MachineCPU":0.81}]`,
 		`"measure":"rival_s","detail":"large, epoch 1, s5cmd"`,
 	} {
 		text := `{"version":"v","commit":"c","machine":"m",` + fields + "}"
@@ -97,11 +98,10 @@ func TestOptionalRowsAppearOnceMeasured(t *testing.T) {
 	var log bytes.Buffer
 	for _, name := range []string{
 		"dc_sharded_over_direct default", "dc_sharded_over_direct unshared", "dc_sharded_over_direct writable",
-		"dc_restore_efficiency chart", "dc_restore_efficiency large", "dc_warm_efficiency large", "dc_save_efficiency chart",
-		"dc_first_epoch_utilization cached", "dc_job_beside_warm_over_alone chart",
+		"dc_restore_efficiency chart", "dc_first_epoch_utilization uncached",
 	} {
 		measure, row, _ := strings.Cut(name, " ")
-		fmt.Fprintf(&log, `{"measure":%q,"value":0.5,"evidence":[{"seconds":4,"computeSeconds":1}],`+
+		fmt.Fprintf(&log, `{"measure":%q,"value":0.5,"evidence":[{"seconds":4,"computeSeconds":1,"originCopies":1.1}],`+
 			`"detail":"%s: 3 nodes with 100 Gbit/s, 16Gi of memory, 4 drives and 32 GiB each"}`+"\n", measure, row)
 	}
 	for system, cpu := range map[string]int{"shardwell": 4, "parallel": 1, "s5cmd": 3, "rclone": 2, "mount-s3": 5, "geesefs": 5} {
@@ -110,18 +110,37 @@ func TestOptionalRowsAppearOnceMeasured(t *testing.T) {
 				`{"CPUSeconds":0,"ReadMiB":512},{"CPUSeconds":%d,"ReadMiB":512}]}`+"\n", epoch+1, system, cpu)
 		}
 	}
+	for epoch := range 4 {
+		const format = `{"measure":"utilization","detail":"%s, shardwell, epoch %d","value":0.%d}` + "\n"
+		fmt.Fprintf(&log, format, "fresh", epoch+1, epoch+1)
+		fmt.Fprintf(&log, format, "expired", epoch+1, epoch+5)
+	}
+	log.WriteString(`=== RUN   TestMonth
+{"measure":"month_origin_mib","value":5000,"detail":"30 days; seed 1"}
+{"measure":"month_read_mib","value":9000,"detail":"30 days; seed 1"}
+{"measure":"month_origin_mib","value":500,"detail":"3 days; seed 1"}
+{"measure":"broadcast_efficiency","value":0.8,"detail":"8 nodes at 100 Mbit/s read 1 x 1140 MiB; striped"}
+{"measure":"plaintext_cores_for_100_gbit","value":7.2,"detail":"in cores"}
+`)
 	must(t, r.merge(&log, newBuild, io.Discard))
 	files, err := r.render(root)
 	must(t, err)
 	for want, name := range map[string]string{
 		"3 × 32 GiB at 100 Gbit/s, slowed clock | 4.0 s | 2.0 s | – | 9.9.9 (abcdef01) |\n|": "docs/benchmarks.md",
 
-		"| 69% of each link |":               "docs/benchmarks.md",
-		"| 25% utilization over 4.0 s":       "docs/benchmarks.md",
+		"| 4.0 s; copies downloaded: 1.10 | 2.0 s; copies: 3 |": "docs/benchmarks.md",
+
+		"expired data | 60%, 80% |":          "docs/benchmarks.md",
+		"fresh data | 20%, 40% |":            "docs/benchmarks.md",
+		"| 5000 | 9000 ":                     "docs/benchmarks.md",
+		"| 125.0 s | At least 799.9 s":       "docs/benchmarks.md",
+		"cores**, or 7 with":                 "docs/benchmarks.md",
+		"Gbit/s, or 7 with":                  "README.md",
+		"25% over 4.0 s":                     "docs/benchmark-details.md",
 		"| 8.0 s | 2.0 s | 4.0 s (rclone) |": "docs/benchmarks.md",
 		"shards | 8.00, 0 | 2.00, 0 |":       "docs/benchmark-details.md",
-		"took 2.00 times":                    "README.md",
-		"2.00 倍":                             "README.zh-CN.md",
+		"2.00<!-- end --> times":             "README.md",
+		"2.00<!-- end --> 倍":                 "README.zh-CN.md",
 	} {
 		if !bytes.Contains(files[name], []byte(want)) {
 			t.Errorf("%s lacks %q", name, want)
@@ -133,9 +152,6 @@ func TestParallelBaselineStandsBesideTheStreamedOne(t *testing.T) {
 	var r results
 	for system, value := range map[string]float64{"direct": 0.5, "parallel": 0.75} {
 		r.lines = append(r.lines, line{Measure: "utilization", Value: value, Detail: "slow, " + system + ", epoch 1"})
-	}
-	if row := r.Row("slow"); !strings.Contains(row, "| 50% | 75% |") {
-		t.Errorf("row = %q", row)
 	}
 	if got := r.epochPanel("", "slow", 2).bars[2]; got != (bar{"S3, parallel", 75}) {
 		t.Errorf("bar = %v", got)

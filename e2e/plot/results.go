@@ -18,7 +18,7 @@ const resultsFile = "docs/results.jsonl"
 // Above these shares of the machine's CPU time, the processors may have been the limit. They are bench's defaults.
 const (
 	maxBusiest = 0.9 // in any interval of a slowed clock
-	maxSaveCPU = 0.8 // on average, in an epoch with a save
+	maxMeanCPU = 0.8 // in a broadcast, or in an epoch with a save
 )
 
 // A build says what was measured, and where.
@@ -44,6 +44,7 @@ type round struct {
 	Seconds, ComputeSeconds      float64
 	CPUSeconds, PeakMiB, ReadMiB float64
 	NeededBytes, OriginBytes     float64
+	OriginCopies                 float64
 	MachineBusiest, MachineCPU   float64
 }
 
@@ -60,7 +61,7 @@ func (l line) key() string { return l.Measure + " " + notCase.ReplaceAllString(l
 
 // check returns the reason why a line must not be published, if there is one.
 func (l line) check() error {
-	shortOfCPU := func(e round) bool { return e.MachineBusiest > maxBusiest || e.MachineCPU > maxSaveCPU }
+	shortOfCPU := func(e round) bool { return e.MachineBusiest > maxBusiest || e.MachineCPU > maxMeanCPU }
 	switch {
 	case l.Measure == "" || l.Version == "" || l.Commit == "" || l.Machine == "":
 		return errors.New("it lacks a measure, version, commit or machine")
