@@ -17,13 +17,15 @@ const fakeRepository = `
 git init -q
 git config user.name test
 git config user.email test@example.com
-mkdir -p .ci bin cache docs e2e/kernels
+mkdir -p .ci bin cache docs e2e/kernels e2e/cluster internal/simulation
 cp "$SCRIPT" e2e
 cat >bin/make <<'EOF'
 #!/bin/sh
+[ -z "$CASES" ] && [ -n "$NO_SHARDWELL_SKIPS" ] || exit 1
 case ${1:-ci} in
 "$FAIL") exit 1 ;;
 "$KILL") kill -KILL $PPID ;;
+bench-compare) echo '{"measure":"save","value":2,"detail":"2 / 1 s; WORSE"}' ;;
 esac
 EOF
 chmod +x bin/make
@@ -57,7 +59,10 @@ func TestQualifyRunsWhatHasNotPassedOnThisCode(t *testing.T) {
 		{"change docs/a.md cache/README.md; qualify base", "", "", true},
 		{"change e2e/kernels/run; qualify base", "kernels", "", true},
 		{"change cache/cache_test.go; qualify base", "ci race", "", true},
-		{"qualify HEAD", "combinations bench", "", true},
+		{"change e2e/cluster/node.go; qualify base", "ci", "", true},
+		{"change e2e/upgrade_test.go; qualify base", "upgrade", "", true},
+		{"change internal/simulation/doc.go; qualify base", "ci race soak", "", true},
+		{"CASES=one qualify HEAD", "combinations bench", `WORSE than.*\n  save: 2 / 1 s\n$`, true},
 		{"touch cache/new.go; qualify base", "", "uncommitted changes", false},
 		{"change cache/new.go; qualify base month", "month", `ci .* passed, STALE\nmonth .* passed\n`, false},
 	} {
