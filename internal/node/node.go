@@ -44,7 +44,7 @@ import (
 )
 
 // Version is the program version, set at link time.
-var Version = "0.5.0"
+var Version = "0.6.0"
 
 // A Node is one member of a cluster.
 type Node struct {
