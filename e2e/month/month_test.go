@@ -112,10 +112,12 @@ func (s *site) runDay(day int, e event) {
 		must(s.t, stream.Wait())
 		waited = s.awaitPin()
 	})
-	reloaded := cost.Where(func(r origin.Request) bool { return strings.HasPrefix(r.Key, "pinned/") }).Bytes()
-	s.t.Logf("day %d, %s: waited %.0f s for the pin, of which %d bytes were downloaded again", day, e.name, waited.Seconds(), reloaded)
-	if reloaded > 0 && !e.losesData {
-		s.t.Errorf("day %d: the %s has lost pinned data", day, e.name)
+	reloaded := cost.Where(func(r origin.Request) bool { return strings.HasPrefix(r.Key, "pinned/") })
+	s.t.Logf("day %d, %s: waited %.0f s for the pin, of which %d bytes were downloaded again",
+		day, e.name, waited.Seconds(), reloaded.Bytes())
+	if reloaded.Bytes() > 0 && !e.losesData {
+		first := reloaded.Where(func(r origin.Request) bool { return r.Op == origin.OpGet })[0]
+		s.t.Errorf("day %d: the %s has lost pinned data; the first download was %+v\n%s", day, e.name, first, s.Logs(30))
 	}
 	must(s.t, s.read(mount, s.pinned...))
 	<-evening
