@@ -369,3 +369,35 @@ func TestFullCacheDrains(t *testing.T) {
 		f.want("an epoch after the drain", f.copiesOf(files), 0)
 	})
 }
+
+func TestFullCacheFillsAQuota(t *testing.T) {
+	f := startUsedCluster(t, shapes[0], 1)
+	files := f.dataset("d/", 0.8)
+	dirs := mount(t, f.c, bucketURI+"d/", "--quota", fmt.Sprint(sizeOf(files)/2))
+	for range 4 { // repeated downloads must neither exceed the quota nor replace what is in it
+		f.c.Origin.Reset()
+		for _, key := range slices.Sorted(maps.Keys(files)) {
+			f.read(filepath.Join(dirs[f.c.Nodes[0]], filepath.Base(key)), files[key])
+		}
+	}
+	copies := f.copiesOf(files)
+	f.want("the fourth epoch", copies, 0.6)
+	if copies < 0.3 { // the memory holds a little too
+		t.Error("the dataset has more than its quota")
+	}
+}
+
+func TestFullCacheBesideANodeWithoutOrigin(t *testing.T) {
+	f := startUsedCluster(t, shapes[0], 3)
+	files := f.dataset("d/", 0.2)
+	dirs := mount(t, f.c, bucketURI+"d/")
+	f.c.Origin.Reset()
+	f.c.Origin.SetFault(func(r origin.Request) *origin.Fault {
+		if r.Client == f.c.Nodes[2].Host.IP {
+			return &origin.Fault{Reset: true}
+		}
+		return nil
+	})
+	must(t, readAll(dirs, "d/", files))
+	f.want("an epoch on every node", f.copiesOf(files), 1.05)
+}

@@ -59,6 +59,9 @@ func (p *Peers) Fetch(ctx context.Context, req chunk.Request, deliver chunk.Deli
 	if local, ok := errors.AsType[*transfer.DeliverError](err); ok {
 		return local.Err
 	}
+	if errors.Is(err, chunk.ErrNotCached) {
+		f.noteStandIn()
+	}
 	return err
 }
 

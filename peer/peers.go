@@ -34,6 +34,7 @@ type Peers struct {
 	holders  func(chunk.Request) []string // see SetHolders; may be nil
 	sourceOf func(chunk.Request) string   // see SetSource; may be nil
 	surveyed sync.Map                     // member IDs by chunk.ObjectID; see Survey
+	stoodIn  sync.Map                     // a time.Time by member ID; see StandsInFor
 
 	blockLatency, metadataLatency hedge.Estimator
 }

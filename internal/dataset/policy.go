@@ -25,6 +25,8 @@ type Policy struct {
 
 	ProtectFor time.Duration  // see [evict.Expiry]
 	History    *evict.History // may be nil
+	// StandsInFor reports whether this node downloads in place of a member that is alive but sick. It may be nil.
+	StandsInFor func(id string) bool
 
 	handingOver atomic.Pointer[[]*ring.Table] // see SetHandingOver
 
@@ -36,11 +38,30 @@ type Policy struct {
 var _ disk.Policy = (*Policy)(nil)
 
 // Owns implements [disk.Policy]. It reports whether the block's chunk is assigned to this node, or this node stands in
-// for its stopped owner. Either way, the node may have the zone's only copy.
+// for its stopped or sick owner. Either way, the node may have the only copy that the zone can use.
 func (p *Policy) Owns(obj chunk.Object, id chunk.ObjectID, block uint32) bool {
 	index := p.Layout.ChunkOf(block)
-	acting := p.Layout.Table().Acting(p.Layout.Key(obj, id, index))
-	return (acting != nil && acting.ID == p.Self) || p.IsAssigned(obj, id, index)
+	return p.serves(p.Layout.Key(obj, id, index)) || p.IsAssigned(obj, id, index)
+}
+
+// serves reports whether readers ask this node for the chunks at a ring position.
+func (p *Policy) serves(key ring.Key) bool {
+	table := p.Layout.Table()
+	acting := table.Acting(key)
+	switch {
+	case acting == nil:
+		return false
+	case acting.ID == p.Self:
+		return true
+	case p.StandsInFor == nil || !p.StandsInFor(acting.ID):
+		return false
+	}
+	for _, m := range table.Fetchers(key, nil) {
+		if Alive(m) && m.ID != acting.ID {
+			return m.ID == p.Self
+		}
+	}
+	return false
 }
 
 // StandsIn implements [disk.Policy].

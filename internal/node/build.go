@@ -189,9 +189,10 @@ func (n *Node) buildRetention() error {
 		Registry: dataset.NewRegistry(dataset.Config{
 			Zone: n.cfg.Zone, Table: history.Current, Overlay: n.overlay, State: n.disks, Logger: n.log,
 		}),
-		Stale:      dataset.NewStaleVersions(n.overlay, n.shares.GoMemLimit),
-		ProtectFor: time.Duration(n.cfg.ProtectFor),
-		History:    n.downloads,
+		Stale:       dataset.NewStaleVersions(n.overlay, n.shares.GoMemLimit),
+		ProtectFor:  time.Duration(n.cfg.ProtectFor),
+		History:     n.downloads,
+		StandsInFor: n.cluster.peers.StandsInFor,
 	}
 	n.tunings = kubernetes.NewTunings(n.overlay, n.disks, n.log)
 	manifests := pinstore.Config{

@@ -117,6 +117,27 @@ func TestHubCommitsShareUnchangedFiles(t *testing.T) {
 	})
 }
 
+func TestHubCommitsShareFilesInAFullCache(t *testing.T) {
+	shorttest.Skip(t)
+	hub, nodes := startWithHub(t, hftest.Config{Repo: "org/model"}, 1, func(_ int, cfg *config.Config) {
+		cfg.CacheDirs[0].Budget = 32 << 20
+	})
+	n := nodes[0]
+	unused := "hf://org/model@" + hub.Commit(shards(40, 1<<20))
+	n.warmUp(t, &warm.Target{Sources: []string{unused + "/"}, Force: true}, warm.PhasePartial)
+	files := map[string][]byte{"weights": randomBytes(12<<20, 100)}
+	mustRead(t, n.mountOn(t, "hf://org/model@"+hub.Commit(files)), files)
+	until(t, "the weights are stored", func() bool {
+		return n.bytesOnDisk(t, func(e disk.Entry) bool { return e.Object.Key == "weights" }) >= 12<<20
+	})
+	before := hub.CDNBytes.Load()
+	files = map[string][]byte{"weights": files["weights"], "README.md": randomBytes(5000, 101)}
+	mustRead(t, n.mountOn(t, "hf://org/model@"+hub.Commit(files)), files)
+	if got := hub.CDNBytes.Load() - before; got != 5000 {
+		t.Errorf("the second commit cost %d bytes, want 5000", got)
+	}
+}
+
 func TestHubDatasetPinsOnlyItsOwnFiles(t *testing.T) {
 	hub, nodes := startWithHub(t, hftest.Config{Repo: "org/model"}, 1, nil)
 	n := nodes[0]
