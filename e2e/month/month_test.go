@@ -61,11 +61,17 @@ func TestMonth(t *testing.T) {
 	t.Logf("fixed tasks: %d requests and %.1f MiB at the start, %d and %.1f MiB at the end",
 		len(first), inMiB(first.Bytes()), len(last), inMiB(last.Bytes()))
 	turnover := float64(s.createdBytes) / (nodes * cacheBytes)
-	t.Logf("the origin sent %.0f MiB; jobs read %.0f MiB; one copy of each file is %.0f MiB, or %.1f times the cache",
-		inMiB(s.Origin.Requests().Bytes()), inMiB(s.readBytes.Load()), inMiB(s.createdBytes), turnover)
+	t.Logf("one copy of each file is %.0f MiB, or %.1f times the cache", inMiB(s.createdBytes), turnover)
 	if *days >= fullMonth && turnover < minTurnover {
 		t.Errorf("less than %d times the cache has passed through it", minTurnover)
 	}
+	printTotal("month_origin_mib", s.Origin.Requests().Bytes())
+	printTotal("month_read_mib", s.readBytes.Load())
+}
+
+// printTotal prints a measure in the format that e2e/plot publishes.
+func printTotal(measure string, bytes int64) {
+	fmt.Printf(`{"measure":%q,"value":%.0f,"detail":"%d days; seed %d"}`+"\n", measure, inMiB(bytes), *days, *seed)
 }
 
 func inMiB(bytes int64) float64 { return float64(bytes) / mib }
