@@ -11,7 +11,7 @@ import (
 )
 
 // evict removes an object, or only its copies if it is partly owned. It returns the bytes freed, or
-// -1 if the object is missing or in use, or has been used, pinned or reserved since its selection.
+// -1 if the object is missing, in use or was used after selection.
 func (r *reclaimer) evict(c evict.Candidate) (int64, error) {
 	var used int64
 	if r.d.files.isOpen(c.ID) { // lockIdle may drop its overflow blocks
@@ -28,7 +28,7 @@ func (r *reclaimer) evict(c evict.Candidate) (int64, error) {
 	files, err := r.d.store.describe(c.ID)
 	meta := files.meta
 	used = max(used, files.used())
-	if err != nil || meta.ModTime > c.LastUse || r.mayBeMisclassified(c, files) {
+	if err != nil || meta.ModTime > c.LastUse {
 		return -1, nil
 	}
 	if c.Class == evict.Copy && (meta.Mode == modeMixed || meta.Mode == modeOwned) {
@@ -58,19 +58,6 @@ func (r *reclaimer) evict(c evict.Candidate) (int64, error) {
 	}
 	r.d.log.Debug("evicted", "object", c.ID, "bytes", used)
 	return used, nil
-}
-
-// mayBeMisclassified reports whether an owned victim may be pinned or reserved although it was not chosen as such. The
-// policy can change during a search, and a search takes an object whose sidecar it cannot read for an idle one.
-func (r *reclaimer) mayBeMisclassified(c evict.Candidate, files objectStat) bool {
-	if r.d.cfg.Policy == nil || c.Class < evict.Idle {
-		return false
-	}
-	if files.object == (chunk.Object{}) {
-		return files.unread
-	}
-	class, _ := r.d.cfg.Policy.ClassifyStored(files.object, c.ID, undoBackdating(files.meta.ModTime))
-	return class >= evict.Reserved && class > c.Class
 }
 
 // remember adds the blocks of an object that is about to be evicted to the history.

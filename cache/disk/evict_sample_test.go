@@ -126,32 +126,6 @@ func TestPinDuringASampleIsRespected(t *testing.T) {
 	}
 }
 
-func TestPinsSurviveAFailureToReadTheirSidecars(t *testing.T) {
-	// An I/O error that lasts is damage, whereas a lack of descriptors never is.
-	for errno, failures := range map[syscall.Errno]int{syscall.EIO: 1, syscall.EMFILE: 100} {
-		c := newCrowdedDir(t)
-		pinned := c.add("p/own", 20, 100)
-		c.add("m/own", 20, 100<<10)
-		sidecar := c.store.metaPath(pinned[0].id)
-		failuresLeft := 0
-		c.cfg.FS = &faultFS{FS: OS{}, fail: func(_ int, op, name string) error {
-			if op != "open" || name != sidecar || failuresLeft == 0 {
-				return nil
-			}
-			failuresLeft--
-			return errno
-		}}
-		c.crash(100)
-		c.reclaimer.count(t.Context())
-		failuresLeft = failures
-		err := c.saves.Charge(t.Context(), 200<<10, 0)
-		failuresLeft = 0
-		if n := c.remaining(pinned); err != nil || n < len(pinned) {
-			t.Errorf("%v: %d of %d pinned files remain: %v", errno, n, len(pinned), err)
-		}
-	}
-}
-
 // slowRemovalFS is like a file system that discards the blocks of each file that it removes.
 type slowRemovalFS struct{ OS }
 

@@ -178,7 +178,11 @@ func (r *reclaimer) take(plan []*evict.Candidate, need Amount) (batch []evict.Ca
 
 // evictAll returns the result of [reclaimer.evict] for each victim, or 0 after an error.
 func (r *reclaimer) evictAll(batch []evict.Candidate, urgent bool) []int64 {
+	policyChanged := !r.victimsCurrent.Load() // during the search
 	return mapConcurrently(batch, func(c evict.Candidate) int64 {
+		if policyChanged && r.hasGainedProtection(c) {
+			return -1
+		}
 		if urgent {
 			c.LastUse = math.MaxInt64 // sparing it for a recent use would cost data of a higher class
 		}
@@ -189,4 +193,14 @@ func (r *reclaimer) evictAll(batch []evict.Candidate, urgent bool) []int64 {
 		}
 		return freed
 	})
+}
+
+// hasGainedProtection reports whether c has been pinned or reserved since it was chosen.
+func (r *reclaimer) hasGainedProtection(c evict.Candidate) bool {
+	files, err := r.d.store.describe(c.ID)
+	if err != nil || r.d.cfg.Policy == nil {
+		return false
+	}
+	class, _ := r.d.cfg.Policy.ClassifyStored(files.object, c.ID, c.LastUse)
+	return class >= evict.Reserved && class > c.Class
 }

@@ -128,7 +128,6 @@ type objectStat struct {
 	// Set by describe, unless the sidecar is damaged.
 	object chunk.Object
 	mark   evict.Mark
-	unread bool // the process lacked the resources to open the sidecar, which may well be intact
 }
 
 func (o objectStat) used() int64 { return o.meta.Used + o.data.Used }
@@ -205,23 +204,19 @@ func (s *storage) header(meta FSFile) (sidecarHeader, error) {
 	return sidecarHeader{obj, l, st.Mode, parseMark(head)}, nil
 }
 
-// describe is like stat, and also reads the sidecar's header unless it is damaged.
+// describe is like stat, and also reads the sidecar's header if it can.
 func (s *storage) describe(id chunk.ObjectID) (objectStat, error) {
 	return inOneCall(s, "stat", func(s *storage) (objectStat, error) {
 		files, err := s.stat(id)
 		if files.meta.Size == 0 { // absent, or a special file whose open could block
 			return files, err
 		}
-		meta, openErr := s.fs.OpenFile(s.metaPath(id), os.O_RDONLY, 0)
-		if openErr != nil {
-			files.unread = errors.Is(openErr, unix.EMFILE) || errors.Is(openErr, unix.ENFILE) ||
-				errors.Is(openErr, unix.ENOMEM)
-			return files, err
+		if meta, err := s.fs.OpenFile(s.metaPath(id), os.O_RDONLY, 0); err == nil {
+			h, _ := s.header(meta)
+			meta.Close()
+			files.object = h.object
+			files.mark = h.mark
 		}
-		defer meta.Close()
-		h, _ := s.header(meta)
-		files.object = h.object
-		files.mark = h.mark
 		return files, err
 	})
 }
