@@ -41,14 +41,13 @@ func TestStandInLastsWhileTheOwnerIsSick(t *testing.T) {
 		table := &c.nodes["n1"].peers.Health().Slow
 		overlay := replicated.NewOverlay(control.Nodes[0].Endpoint, control.History.Current)
 		table.Share(overlay, func() *ring.Table { return zone })
-		time.Sleep(standInTime)
-		c.wantStandIns(t)
+		ended := make(chan struct{})
+		go c.nodes["n1"].peers.ExpireStandIns(t.Context(), func() { close(ended) })
 
 		table.Exclude(&slow.Exclusion{Member: "n0", Scope: string(slow.AllReads), Cause: slow.Link})
+		time.Sleep(standInTime + 2*standInCheckInterval) // the exclusion has ended, and the next may follow
 		c.wantStandIns(t, "n1")
-		time.Sleep(standInTime - time.Second) // the exclusion has ended, and the next may follow
-		c.wantStandIns(t, "n1")
-		time.Sleep(time.Second)
+		within(t, standInTime, func() { <-ended })
 		c.wantStandIns(t)
 	})
 }

@@ -107,6 +107,7 @@ func (s *site) runDay(day int, e event) {
 		// together with the data of today's jobs.
 		time.Sleep(dayLength)
 	}
+	s.command(s.live[0], "warm", "--check", root+"pinned/") // the jobs must not have evicted any of it
 	// A stream presses on the caches during the event. Events spare its node, which is also the seed of the others.
 	shards := s.put(dir+"stream/", 32, 2*mib)
 	mount := s.live[0].reader

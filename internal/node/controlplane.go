@@ -57,6 +57,7 @@ func (n *Node) runControlPlane(ctx context.Context) {
 		longestTTL := func() time.Duration { return n.mounts.LongestTTL(math.MaxInt64) }
 		n.policy.Stale.Run(ctx, longestTTL, n.store.DropStale)
 	})
+	group.Go(func() { n.cluster.peers.ExpireStandIns(ctx, n.policyChanged) })
 	group.Go(func() { n.tunings.Run(ctx, n.mounts.Retune) })
 	select {
 	case <-n.cluster.Joined(): // until then, the ring assigns everything to this node
