@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/datasettest"
@@ -48,10 +49,14 @@ type testNode struct {
 	rebalancer *Rebalancer
 	link       chan struct{}
 	walks      atomic.Int64
+	refusals   atomic.Int64 // the next so many fetches find no room
 	visits     atomic.Int64
 }
 
 func (n *testNode) Fetch(ctx context.Context, obj chunk.Object, index uint32, a evict.Arrival, id chunk.Identity) error {
+	if n.refusals.Add(-1) >= 0 {
+		return cache.ErrNoSpace
+	}
 	span := n.cluster.Layout.ChunkSpan(obj.Size, index)
 	source := n.cluster.nodes[n.puller.Load().SourceOf(chunk.Request{Object: obj, ID: obj.ID(), Span: span})]
 	if source == nil || source.Frozen.Load() || !source.has(obj, index) {

@@ -12,6 +12,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"math"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -230,12 +231,21 @@ func (r *Rebalancer) Drain(ctx context.Context, leave func(context.Context) erro
 		return fmt.Errorf("drain: %w", err)
 	}
 	var last *pass
+	failedBefore := int64(math.MaxInt64)
 	err = pull.Reconcile(ctx, drainSchedule, func(int) (pull.Verdict, error) {
 		last = r.newPass(drain, held)
 		if r.zoneHasNoOwner() { // checked in each round, because the other owners may be draining too
 			return pull.Converged, last.countLostPins(ctx)
 		}
-		return last.runReporting(ctx, total, report)
+		verdict, err := last.runReporting(ctx, total, report)
+		// A full member can refuse a chunk only because other arrivals took the room that it had made. So a refusal is
+		// final only after a round that has achieved nothing.
+		failed := last.progress.FailedBytes
+		if failed > 0 && failed < failedBefore {
+			verdict = pull.RetryLater
+		}
+		failedBefore = failed
+		return verdict, err
 	})
 	if err != nil {
 		return fmt.Errorf("drain: %w", err)

@@ -213,6 +213,17 @@ func TestDrainReportsUnconfirmedChunks(t *testing.T) {
 	}
 }
 
+func TestDrainOutlastsABriefLackOfRoom(t *testing.T) {
+	withCluster(t, shape{owners: 2, objects: 40, replicas: 1}, func(t *testing.T, c *testCluster) {
+		defer c.mount("")()
+		receiver := c.nodes["n1"]
+		receiver.refusals.Store(3)
+		if last := c.drain("n0"); last.FailedBytes != 0 || receiver.refusals.Load() > 0 {
+			t.Errorf("Drain = %+v, with %d refusals left", last, receiver.refusals.Load())
+		}
+	})
+}
+
 // mount claims a prefix until release is called.
 func (c *testCluster) mount(prefix string) (release func()) {
 	claim := dataset.Rule{Dataset: evict.Dataset{Origin: "https://o", Bucket: "b", Prefix: prefix}}
