@@ -30,6 +30,11 @@ type tenants struct {
 	nodes  []*running
 }
 
+// Requests is like [objstoretest.Guard.Requests] without the hedges, which only a busy machine causes.
+func (w *tenants) Requests() []objstoretest.Request {
+	return slices.DeleteFunc(w.Guard.Requests(), func(r objstoretest.Request) bool { return r.Hedge })
+}
+
 // mayRead allows all requests under prefix.
 func mayRead(prefix string) func(objstore.Op, string) bool {
 	return func(op objstore.Op, name string) bool { return strings.HasPrefix(name, prefix) }

@@ -31,6 +31,7 @@ type Request struct {
 	Presigned bool
 	Status    int
 	Range     string // Range header
+	Hedge     bool   // it repeats a late request
 }
 
 // A Guard adds authentication and authorization to an S3 server. It verifies Signature Version 4 in
@@ -92,8 +93,10 @@ func (g *Guard) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if code != "" {
 		status = http.StatusForbidden
 	}
-	g.requests = append(g.requests,
-		Request{Op: op, Name: name, User: user, Presigned: presigned, Status: status, Range: r.Header.Get("Range")})
+	g.requests = append(g.requests, Request{
+		Op: op, Name: name, User: user, Presigned: presigned, Status: status, Range: r.Header.Get("Range"),
+		Hedge: strings.HasSuffix(r.UserAgent(), "(hedge)"),
+	})
 	g.mu.Unlock()
 	w.Header().Set("Date", now.UTC().Format(http.TimeFormat))
 	if code == "" {
