@@ -30,9 +30,17 @@ type tenants struct {
 	nodes  []*running
 }
 
-// Requests is like [objstoretest.Guard.Requests] without the hedges, which only a busy machine causes.
+// Requests is like [objstoretest.Guard.Requests] without the hedges, which only a busy machine causes. It keeps a hedge
+// whose user or status differs from that of the original request.
 func (w *tenants) Requests() []objstoretest.Request {
-	return slices.DeleteFunc(w.Guard.Requests(), func(r objstoretest.Request) bool { return r.Hedge })
+	all := w.Guard.Requests()
+	return slices.DeleteFunc(slices.Clone(all), func(r objstoretest.Request) bool {
+		return r.Hedge && slices.ContainsFunc(all, func(first objstoretest.Request) bool {
+			sameTarget := first.Op == r.Op && first.Name == r.Name
+			sameAccess := first.User == r.User && first.Status == r.Status
+			return !first.Hedge && sameTarget && sameAccess
+		})
+	})
 }
 
 // mayRead allows all requests under prefix.

@@ -128,7 +128,7 @@ func (w *watch) isHeldUpByReads(linkRate float64) bool {
 	if !mostlyReads || rate == 0 {
 		return false
 	}
-	// Reads queue at disks that are never idle. That needs no margin, which a test beside other traffic may not show.
+	// Saturated disks need only be slower than the link, because a test beside other traffic understates linkRate.
 	if work.Busy.Seconds() >= saturatedShare*w.elapsed().Seconds() {
 		return linkRate > rate
 	}

@@ -238,8 +238,8 @@ func (r *Rebalancer) Drain(ctx context.Context, leave func(context.Context) erro
 			return pull.Converged, last.countLostPins(ctx)
 		}
 		verdict, err := last.runReporting(ctx, total, report)
-		// A full member can refuse a chunk only because other arrivals took the room that it had made. So a refusal is
-		// final only after a round that has achieved nothing.
+		// Concurrent arrivals can take the room that a full member has made for a chunk, so a refusal may be temporary.
+		// Retry for as long as the failed bytes decrease.
 		failed := last.progress.FailedBytes
 		if failed > 0 && failed < failedBefore {
 			verdict = pull.RetryLater
