@@ -90,11 +90,13 @@ func TestRelaysThatStartLateAreUsed(t *testing.T) {
 	groupRestore{mbit: 150, shards: 1, shardMiB: 576, stagger: 5 * time.Second}.check(t, 0.78, 1)
 }
 
+// The slow node has up to about a third of a link, as in docs/limitations.md. Closer to the detector's threshold of one
+// half, a verdict is a matter of chance: at this rate, a test of the link counts between 14 and 18 blocks.
 func TestSlowNodeDelaysOnlyItself(t *testing.T) {
 	shorttest.Skip(t)
 	forSeeds(t, 8, func(t *testing.T, seed uint64) {
 		rng := rand.New(rand.NewPCG(seed, 0))
-		r := groupRestore{mbit: 150, shards: 1, shardMiB: 768, striped: seed%2 == 0, slowShare: 0.05 + 0.4*rng.Float64()}
+		r := groupRestore{mbit: 150, shards: 1, shardMiB: 768, striped: seed%2 == 0, slowShare: 0.05 + 0.3*rng.Float64()}
 		if r.striped {
 			r.slowNode = rng.IntN(groupNodes)
 			r.check(t, 0.72, 1.25) // its own chunks may be read again
