@@ -11,6 +11,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/base/meter"
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -233,6 +234,7 @@ func TestSmallRepeatSparesALargeObject(t *testing.T) {
 }
 
 func TestUnreadSavesStayWithinTheirShare(t *testing.T) {
+	shorttest.Skip(t)
 	for _, tt := range []struct {
 		blocks int
 		local  bool

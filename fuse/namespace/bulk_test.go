@@ -242,6 +242,7 @@ func TestControlFilesBesideBulkStayFresh(t *testing.T) {
 // SEMANTICS F9: A mount notices a changed sample within 60 s if a program lists its directory, if a new mount or Pod
 // starts to use the dataset, or if the mount's spot checks show that the dataset is changing.
 func TestBulkBecomesFreshEarly(t *testing.T) {
+	shorttest.Skip(t)
 	keys := grid(bulkFiles/100, 100)
 	for name, trigger := range map[string]func(fixture, *dataset){
 		"listing":    func(f fixture, _ *dataset) { f.walk(f.lookup(RootID, "d0000").ID, "") },

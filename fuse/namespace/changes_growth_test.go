@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -110,6 +111,7 @@ func images(dirs, files int) (keys []string) {
 }
 
 func TestWalkAndEpochOfGrowingDataset(t *testing.T) {
+	shorttest.Skip(t)
 	name := func(i int) string { return fmt.Sprintf("data/c%02d/new-%d.jpg", i%50, i) }
 	t.Run("images", func(t *testing.T) { testWalkAndEpoch(t, images(50, 40), name) })
 	for _, label := range []string{".json", ".txt", ".xml"} {
@@ -155,6 +157,7 @@ func TestListingOfGrowingDatasetStaysCached(t *testing.T) {
 }
 
 func TestPollingCostsOtherReadersLittle(t *testing.T) {
+	shorttest.Skip(t)
 	list := func(f fixture) { f.listPath("in") }
 	readBoth := func(f fixture) {
 		f.openPath("in/status0")

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/budget/budgettest"
+	"github.com/shardwell/shardwell/base/shorttest"
 )
 
 func newRand(t *testing.T) *rand.Rand {
@@ -66,6 +67,7 @@ func below(prefix string, keys []string) (paths []string) {
 
 // Without listings, each of the 3,000 files would cost a round trip, and each directory another.
 func TestLookupsOfWholeTreeRarelyWait(t *testing.T) {
+	shorttest.Skip(t)
 	rng := newRand(t)
 	orders := map[string]func([]string){
 		"sorted":   func([]string) {},

@@ -128,6 +128,7 @@ func TestSlowDisksDoNotLimitARestore(t *testing.T) {
 // The origin is slow, so that the relay is already being watched when the disk pauses. The other node may avoid the
 // reader, which forwards nothing meanwhile.
 func TestReaderWithAPausedDiskBlamesNobody(t *testing.T) {
+	shorttest.Skip(t)
 	forSeeds(t, 10, func(t *testing.T, seed uint64) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		opts := shardCluster(3, 2000)

@@ -40,6 +40,7 @@ func TestNewcomerFindsDataOfEveryWave(t *testing.T) {
 
 // A tenth of the nodes mount and read a striped file. The others send only what they own.
 func TestOnlyReadersRelay(t *testing.T) {
+	shorttest.Skip(t)
 	const nodes = 80
 	opts := gpuCluster(nodes)
 	opts.stripeThreshold = 0

@@ -290,6 +290,7 @@ func TestSlowDownloadsOfTheOnlyOwnerAreFound(t *testing.T) {
 
 // An origin at its limit may starve the connections of one owner. A test would add load, and might be lucky.
 func TestOwnersOfACappedOriginAreRarelyTested(t *testing.T) {
+	shorttest.Skip(t)
 	opts := shardCluster(5, 200)
 	opts.stripeThreshold = 0
 	simulate(t, opts, func(c *cluster) {
@@ -379,6 +380,7 @@ func TestLookupsAloneFindASlowMember(t *testing.T) {
 
 // Names have one owner in the whole cluster, so lookups cross zones.
 func TestPartitionOfZonesStallsLookupsOnce(t *testing.T) {
+	shorttest.Skip(t)
 	opts := gpuCluster(6)
 	opts.gossip = true
 	opts.zones = []string{"a", "b"}
@@ -525,6 +527,7 @@ func TestOwnerOfManySmallRequestsIsNotExcluded(t *testing.T) {
 }
 
 func TestSickNodeThatFillsItsDownlink(t *testing.T) {
+	shorttest.Skip(t)
 	for _, part := range []string{"uplink", "disk"} {
 		simulate(t, shardCluster(5, 200), func(c *cluster) {
 			j := &shardJob{c: c, ranks: c.nodes[1:], cached: true}

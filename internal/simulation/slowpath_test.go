@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -29,6 +30,7 @@ func readBurstFromOneOwner(c *cluster, meanwhile func()) (copies float64) {
 
 // The downloads of a busy owner share a capped origin, so each is slow. The idle successor is then tested in vain.
 func TestBusyOwnerCausesFewExtraDownloads(t *testing.T) {
+	shorttest.Skip(t)
 	const runs = 10 // the order of goroutines varies
 	var copies float64
 	for range runs {

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"pgregory.net/rapid"
+
+	"github.com/shardwell/shardwell/base/shorttest"
 )
 
 func TestEarlierOwnersMatchModel(t *testing.T) {
@@ -54,6 +56,7 @@ func TestEarlierOwnersMatchModel(t *testing.T) {
 }
 
 func TestRestartAddsNoHistory(t *testing.T) {
+	shorttest.Skip(t)
 	h := NewHistory(2)
 	members := someMembers(3)
 	h.Push(mustBuild(t, nil, members))

@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -188,6 +189,7 @@ func (j *job) runWithCopiers(n uint64) {
 // The jobs write no marker. They use new names or one name, and prune in any order. Every state of the bucket is
 // one in which the cluster could be lost.
 func TestUnlistedDirectoriesAreComplete(t *testing.T) {
+	shorttest.Skip(t)
 	for seed := range *histories {
 		withSeed(t, seed, func(w *world) {
 			j := &job{world: w, rng: rand.New(rand.NewPCG(seed, 0))}
