@@ -220,11 +220,13 @@ func TestFullCacheReplacesFreshData(t *testing.T) {
 		}
 		f.epoch(next)
 		f.epoch(next)
-		most := 0.15
-		if f.records {
-			most = 1 // most of them bypass a full cache, and so do not count as downloads
+		const most = 0.15
+		if f.records { // many of them bypass a full cache, so a round of downloads takes two or three epochs
+			for range 5 {
+				f.epoch(next)
+			}
 		}
-		f.want("the fourth epoch", f.epoch(next), most)
+		f.want("the last epoch", f.epoch(next), most)
 
 		if out := f.run(1, "warm", f.source("warmed/")); strings.Contains(out, bucketURI+"old/ (") == f.tenant {
 			t.Errorf("only the administrator should learn what holds the space: %s", out)

@@ -2,6 +2,7 @@ package evict
 
 import (
 	"encoding/binary"
+	"math/bits"
 	"sync"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -28,19 +29,35 @@ type History struct {
 }
 
 // A record describes recordBlocks blocks of one object, with one bit for each in its masks. The blocks share their
-// times: their downloads are divided into rounds, and a new round begins when a block of the current one comes again.
-// For a job that downloads each block once in an epoch, in any order, the rounds are its epochs.
+// times: their downloads are divided into rounds. For a job that downloads each block once in an epoch, in any order,
+// the rounds are its epochs.
 type record struct {
-	tag         uint32   // identifies the blocks within the set; 0 if the record is free
-	once, twice uint32   // the blocks that were downloaded at least so often
+	tag         recordTag
+	repeats     uint8    // downloads of blocks that were in the latest round already
+	once, twice uint32   // the blocks that were downloaded in at least so many rounds
 	current     uint32   // the blocks of the latest round
 	rounds      [3]int64 // the starts of the latest rounds, newest first
+}
+
+// A recordTag identifies a record's blocks within its set. It is zero only if the record is free. Its three bytes
+// leave one for record.repeats.
+type recordTag [3]byte
+
+// beginsRound reports whether a download of the block with the given bit begins a new round.
+//
+// It is not enough that the block comes again. A reader of random records downloads a few blocks twice in one epoch,
+// and would then evict its own files. The round must also contain every known block. Since readers may have stopped
+// using some of those, as many repeats as the round has blocks end it too.
+func (r *record) beginsRound(bit uint32) bool {
+	isComplete := r.current == r.once
+	wasRepeated := int(r.repeats) >= bits.OnesCount32(r.current)
+	return r.current&bit != 0 && (isComplete || wasRepeated)
 }
 
 // Past is what a [History] knows about a block that has just been downloaded.
 type Past struct {
 	Known      bool  // it was downloaded before
-	BeforeLast int64 // the time of the second most recent of the earlier downloads; 0 if there was only one
+	BeforeLast int64 // the start of its chunk's round of downloads before last; 0 unless it was in two rounds
 }
 
 // NewHistory returns a History that takes at most the given memory, or a few hundred bytes if that is more.
@@ -51,10 +68,11 @@ func NewHistory(memoryBytes int64) *History {
 func bitOf(block uint32) uint32 { return 1 << (block % recordBlocks) }
 
 // locate returns the set and the tag of a block's record. An ID is a hash, so it needs no mixing.
-func (h *History) locate(id chunk.ObjectID, block uint32) (*[ways]record, uint32) {
+func (h *History) locate(id chunk.ObjectID, block uint32) (*[ways]record, recordTag) {
 	index := block / recordBlocks
 	set := (binary.LittleEndian.Uint64(id[:]) + uint64(index)) % uint64(h.size)
-	return &h.sets[set], max(1, binary.LittleEndian.Uint32(id[8:])+index)
+	n := binary.LittleEndian.Uint32(id[8:]) + index
+	return &h.sets[set], recordTag{byte(n), byte(n >> 8), max(1, byte(n>>16))}
 }
 
 // find returns the record of a block, or nil. h.mu must be held.
@@ -108,7 +126,7 @@ func (h *History) Recall(id chunk.ObjectID, block uint32) Past {
 		return Past{}
 	case r.twice&bit == 0:
 		return Past{Known: true}
-	case r.current&bit != 0: // this download belongs to a round that has not been recorded yet
+	case r.beginsRound(bit): // that round has not been recorded yet
 		return Past{Known: true, BeforeLast: r.rounds[1]}
 	}
 	return Past{Known: true, BeforeLast: r.rounds[2]}
@@ -134,9 +152,14 @@ func (h *History) Add(id chunk.ObjectID, block uint32, at int64) {
 	h.ensure(id, 0, at) // for Knows
 	r := h.ensure(id, block, at)
 	bit := bitOf(block)
-	if r.current&bit != 0 {
+	if r.beginsRound(bit) {
 		r.rounds = [3]int64{at, r.rounds[0], r.rounds[1]}
 		r.current = 0
+		r.repeats = 0
+	}
+	if r.current&bit != 0 {
+		r.repeats++
+		return
 	}
 	r.twice |= r.once & bit
 	r.once |= bit

@@ -3,6 +3,7 @@ package evict
 import (
 	"encoding/binary"
 	"math/rand/v2"
+	"slices"
 	"testing"
 	"time"
 	"unsafe"
@@ -75,5 +76,67 @@ func TestHistoryCoverage(t *testing.T) {
 	}
 	if lost > records/2/300 || h.Knows(ids[0]) {
 		t.Errorf("%d of the newest records are lost; the oldest is known: %t", lost, h.Knows(ids[0]))
+	}
+}
+
+// A reader of random records downloads some of a chunk's blocks in each epoch, and a few of those again if memory has
+// dropped them. Its own cached files are safe as long as BeforeLast precedes the previous epoch.
+func TestRepeatsWithinAnEpochAreNoEpochs(t *testing.T) {
+	const (
+		chunks    = 2000
+		epochs    = 8
+		epochTime = 100
+	)
+	rng := newRand(t)
+	h := NewHistory(1 << 20)
+	var selfEvicting, starved int
+	for range chunks {
+		id := randomID(rng)
+		var past Past
+		evictsOwn := false
+		for epoch := range int64(epochs) {
+			blocks := rng.Perm(recordBlocks)[:16+rng.IntN(12)]
+			for range 3 {
+				first := rng.IntN(len(blocks) - 4)
+				blocks = slices.Insert(blocks, first+4, blocks[first])
+			}
+			for i, block := range blocks {
+				past = h.Recall(id, uint32(block))
+				evictsOwn = evictsOwn || past.BeforeLast > max(0, epoch-1)*epochTime
+				h.Add(id, uint32(block), 1+epoch*epochTime+int64(i))
+			}
+		}
+		if evictsOwn {
+			selfEvicting++
+		}
+		if past.BeforeLast == 0 {
+			starved++
+		}
+	}
+	t.Logf("of %d chunks, %d could evict their job's data, and %d cannot evict any", chunks, selfEvicting, starved)
+	if selfEvicting > chunks/10 || starved > chunks/20 {
+		t.Error("want at most 10% and 5%")
+	}
+}
+
+// A query of some columns follows a scan of the whole file.
+func TestRepeatsOfAPartOfAChunkCount(t *testing.T) {
+	rng := newRand(t)
+	h := NewHistory(1 << 20)
+	for count := 1; count <= recordBlocks; count++ {
+		id := randomID(rng)
+		for block := range uint32(recordBlocks) {
+			h.Add(id, block, 1)
+		}
+		part := rng.Perm(recordBlocks)[:count]
+		for i, block := range slices.Repeat(part, 2) {
+			h.Add(id, uint32(block), int64(2+i))
+		}
+		for _, block := range part {
+			if h.Recall(id, uint32(block)).BeforeLast == 0 {
+				t.Fatalf("the third query of the blocks %v may evict nothing for block %d", part, block)
+			}
+			h.Forget(id, uint32(block))
+		}
 	}
 }
