@@ -103,7 +103,9 @@ func (o *Origin) Client() (*minio.Client, error) {
 		Creds:        credentials.NewStaticV4(o.AccessKey, o.SecretKey, ""),
 		Region:       Region,
 		BucketLookup: minio.BucketLookupPath,
-		Transport:    &http.Transport{DialContext: o.Host.Dial, DisableCompression: true},
+		// Most clients make one request. Thousands of idle sockets would slow down each close of a saved file, at which
+		// the mount examines the test's descriptors.
+		Transport: &http.Transport{DialContext: o.Host.Dial, DisableCompression: true, IdleConnTimeout: time.Second},
 	})
 }
 
