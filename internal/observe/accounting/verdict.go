@@ -88,8 +88,13 @@ func judge(c Counters, now Conditions) (bottleneck, reason, advice string) {
 	}
 	if now.lacksRoomFor(c) && !isDown {
 		reason += "; new data is not being cached, because the cache is full of data in use"
-		if !c.waitsForOtherThan(activity.Origin) && !now.DiskFailed {
-			advice = cmp.Or(now.adviseOnSize(), makeRoom)
+		remedy := cmp.Or(now.adviseOnSize(), makeRoom)
+		switch {
+		case now.DiskFailed: // its repair comes first
+		case c.waitsForOtherThan(activity.Origin):
+			advice += "; to cache new data, " + remedy
+		default:
+			advice = remedy
 		}
 	}
 	read := c.maxReadBytes()

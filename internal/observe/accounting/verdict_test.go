@@ -150,3 +150,17 @@ func TestVerdictOnWaits(t *testing.T) {
 		}
 	}
 }
+
+func TestFullCacheGetsAdviceWhateverTheJobWaitsFor(t *testing.T) {
+	for _, cause := range []activity.Cause{activity.Origin, activity.CPU, activity.Disk, activity.Metadata} {
+		c := Counters{Active: time.Minute, OriginBytes: 1 << 30}
+		c.Waited[cause] = time.Minute
+		c.Bytes[activity.FromOrigin] = c.OriginBytes
+		_, _, usual := judge(c, Conditions{})
+		_, _, advice := judge(c, Conditions{LastRefusal: time.Now()})
+		keepsUsual := cause == activity.Origin || strings.HasPrefix(advice, usual)
+		if !keepsUsual || !strings.Contains(advice, makeRoom) {
+			t.Errorf("a job that waits for %v gets the advice %q", cause, advice)
+		}
+	}
+}
