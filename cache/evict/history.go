@@ -57,7 +57,7 @@ func (r *record) beginsRound(bit uint32) bool {
 // Past is what a [History] knows about a block that has just been downloaded.
 type Past struct {
 	Known      bool  // it was downloaded before
-	BeforeLast int64 // the start of its chunk's round of downloads before last; 0 unless it was in two rounds
+	BeforeLast int64 // when the round before last began (see record); 0 if the block was in only one round
 }
 
 // NewHistory returns a History that takes at most the given memory, or a few hundred bytes if that is more.
