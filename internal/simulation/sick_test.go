@@ -50,6 +50,10 @@ func checkSickJobs(t *testing.T, seeds int, nodes func(seed uint64) int) {
 	forSeeds(t, seeds, func(t *testing.T, seed uint64) {
 		speed, want := checkSickNodes(t, seed, nodes(seed))
 		speeds[want] = append(speeds[want], speed)
+		for want == jobSpeedMildFault && len(speeds[want]) < 3 { // few seeds have such a fault, too few for a median
+			speed, _ = checkSickNodes(t, seed, nodes(seed))
+			speeds[want] = append(speeds[want], speed)
+		}
 	})
 	for want, got := range speeds {
 		checkSpeeds(t, got, want)

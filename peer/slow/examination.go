@@ -272,8 +272,8 @@ func (e *examination) judgeDisk(ctx context.Context, suspect, reference *watch, 
 }
 
 // findFastDownloader returns a reference with which to compare the suspect's downloads, or nil if they are not worth a
-// test. The suspect's average download must be slower than a whole request usually is, and slower by downloadFactor
-// than the current or latest downloads of most references.
+// test. The suspect's average download must be slower by downloadFactor than the current or latest downloads of most
+// references.
 func (e *examination) findFastDownloader(ctx context.Context, suspect *watch, references []*watch) *watch {
 	late := e.late.Load()
 	own := suspect.ratePerDownload()
@@ -283,13 +283,11 @@ func (e *examination) findFastDownloader(ctx context.Context, suspect *watch, re
 	}
 	// Only finished blocks count here, because the allowance for an unfinished one can double a very low rate.
 	finishedShare := 1 - suspect.rate(0)/suspect.downloaded()
-	if usual > 0 && own*finishedShare > 1/usual.Seconds() {
-		return nil
-	}
+	keepsUp := own*finishedShare*usual.Seconds() > 1 // with whole requests to other owners, whose latency counts too
 	fast := slices.Clone(references)
-	if usual == 0 {
-		// This node has asked no other owner, as is common for a relay, so the reports must be clearer: all of the
-		// suspect's downloads count as one, and a reference must have downloaded something.
+	if keepsUp || usual == 0 {
+		// This node's own requests prove nothing, so the reports must be clearer: all of the suspect's downloads count
+		// as one, and a reference must have downloaded something.
 		own = suspect.downloaded()
 		fast = slices.DeleteFunc(fast, func(w *watch) bool { return w.last.RatePerDownload == 0 })
 	}
@@ -354,8 +352,7 @@ func mayBeChance(streams int, arrived float64) bool {
 	return missing <= max(arrived, slowByChance)
 }
 
-// judgeRelay excludes a relay that keeps lagging behind the member before it, although it moves much less than this
-// node can receive.
+// judgeRelay tests a relay if it keeps lagging behind the member before it.
 func (e *examination) judgeRelay(ctx context.Context) *Exclusion {
 	suspect := e.d.watch(ctx, e.suspect, transfer.PeerTimeout)
 	reference := e.d.watch(ctx, e.reference, transfer.PeerTimeout)
@@ -373,6 +370,11 @@ func (e *examination) judgeRelay(ctx context.Context) *Exclusion {
 			lagging++
 		}
 	}
+	return e.testRelay(ctx, suspect, reference, watched)
+}
+
+// testRelay excludes a lagging relay if it moves much less than this node can receive.
+func (e *examination) testRelay(ctx context.Context, suspect, reference *watch, watched progress) *Exclusion {
 	if !suspect.update(ctx) || !reference.update(ctx) {
 		return nil
 	}
@@ -402,7 +404,29 @@ func (e *examination) judgeRelay(ctx context.Context) *Exclusion {
 	if reference.isHeldUpByReads(capacity) {
 		return nil
 	}
+	// The tests show that the links have room now. They may have been full while the suspect was watched.
+	if !e.isAwaited(ctx) || (suspect.hasSendBacklog() && e.canSendMore(ctx, suspect, rate, capacity)) {
+		return nil
+	}
 	return e.exclusion(Relay, Relaying, rate, capacity)
+}
+
+// isAwaited reports whether this node still waits for the suspect.
+func (e *examination) isAwaited(ctx context.Context) bool {
+	if e.late.Load().ended.Load() {
+		_ = backoff.Sleep(ctx, CheckInterval) // the check of another late request replaces it meanwhile
+	}
+	return !e.late.Load().ended.Load()
+}
+
+// canSendMore tests the suspect's link. It reports whether the test data exceeds rate, or all that the suspect has sent
+// since its last report comes close to linkRate. Its blocks have then waited for the links of their readers.
+func (e *examination) canSendMore(ctx context.Context, suspect *watch, rate, linkRate float64) bool {
+	if tested, _ := e.d.testLink(ctx, e.suspect, suspectFactor*rate); tested > rate {
+		return true
+	}
+	suspect.first = suspect.last
+	return suspect.update(ctx) && suspectFactor*(suspect.sent()-suspect.rate(0)) > linkRate
 }
 
 func (e *examination) exclusion(cause string, scope Scope, rate, usual float64) *Exclusion {

@@ -136,6 +136,11 @@ func (tr trial) slowDownOthers() {
 	}
 }
 
+// waitForShortRequests records requests of one block, which consist mostly of the origin's latency.
+func (tr trial) waitForShortRequests() {
+	tr.e.d.paces.Observe(time.Now(), tr.e.late.Load().kind(), "reference", sample{Waited: 150 * time.Millisecond})
+}
+
 func (tr trial) excludeAsRelay() {
 	relay := entry{Value: new(Exclusion), Expires: time.Now().Add(time.Hour)}
 	relay.Key.member = "suspect"
@@ -177,6 +182,7 @@ func TestJudgeReports(t *testing.T) {
 		"the reference restarts": {suspect: slowLink, prepare: trial.restartReference, want: "untested"},
 		"slow disk":              {suspect: modelMember{disk: 1}, prepare: trial.endRequest, want: Disk},
 		"slow download":          {suspect: modelMember{download: 1}, want: Origin},
+		"short requests":         {suspect: modelMember{download: 8}, prepare: trial.waitForShortRequests, want: "passed"},
 		"the download ends":      {suspect: modelMember{download: 1, downloadTime: 2 * roundTime}, want: "passed"},
 		"slow network":           {suspect: modelMember{download: 1}, reference: slowLink, want: "passed"},
 		"full link":              {suspect: modelMember{download: 40}, reference: narrowLink, want: "undecided"},
@@ -188,6 +194,32 @@ func TestJudgeReports(t *testing.T) {
 			}
 			if got := tr.verdict(t.Context()); got != c.want {
 				t.Errorf("%s: got %q, want %q", name, got, c.want)
+			}
+		})
+	}
+}
+
+// A relay also lags while other links are congested, which may have ended by the time of the tests.
+func TestJudgeRelay(t *testing.T) {
+	for name, c := range map[string]struct {
+		suspect modelMember
+		prepare func(trial)
+		want    bool
+	}{
+		"nothing to forward":         {want: true},
+		"the wait has ended":         {prepare: trial.endRequest},
+		"backlog on its own link":    {suspect: modelMember{link: 2}, prepare: trial.addSendBacklog, want: true},
+		"backlog on a reader's link": {prepare: trial.addSendBacklog},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			tr := newTrial(t, c.suspect, modelMember{disk: 10 * healthyRate})
+			watched := tr.e.late.Load().progress()
+			time.Sleep(roundTime)
+			if c.prepare != nil {
+				c.prepare(tr)
+			}
+			if found := tr.e.testRelay(t.Context(), tr.suspect, tr.reference, watched); (found != nil) != c.want {
+				t.Errorf("%s: got the exclusion %v, want one: %v", name, found, c.want)
 			}
 		})
 	}
