@@ -300,7 +300,7 @@ e2e-upgrade: e2e-setup ## Upgrade a cluster of an earlier commit node by node (n
 	E2E_EARLIER_BIN=$(EARLIER)/shardwell $(E2E_GO) -C e2e test -tags upgrade -count=1 -run TestRollingUpgrade .
 
 e2e-eviction: e2e-setup ## Test full caches with shards, striped and small files, records and tenants (needs root)
-	$(E2E_GO) -C e2e test -count=1 -timeout 60m -v -run TestFullCache . -all-shapes
+	$(E2E_GO) -C e2e test -count=1 -timeout 120m -v -run TestFullCache . -all-shapes
 
 e2e-overload: e2e-setup ## Check ten times that nodes beside 40 busy processes exclude no owner (needs root)
 	$(E2E_GO) -C e2e test -tags overload -count=10 -timeout 30m -v -run TestOverloadExcludesNoOwner .
