@@ -283,7 +283,8 @@ func (e *examination) findFastDownloader(ctx context.Context, suspect *watch, re
 	}
 	// Only finished blocks count here, because the allowance for an unfinished one can double a very low rate.
 	finishedShare := 1 - suspect.rate(0)/suspect.downloaded()
-	keepsUp := own*finishedShare*usual.Seconds() > 1 // with whole requests to other owners, whose latency counts too
+	// Even a slow download can keep up with short requests to other owners, which mostly wait for the origin's latency.
+	keepsUp := own*finishedShare*usual.Seconds() > 1
 	fast := slices.Clone(references)
 	if keepsUp || usual == 0 {
 		// This node's own requests prove nothing, so the reports must be clearer: all of the suspect's downloads count
@@ -414,19 +415,24 @@ func (e *examination) testRelay(ctx context.Context, suspect, reference *watch, 
 // isAwaited reports whether this node still waits for the suspect.
 func (e *examination) isAwaited(ctx context.Context) bool {
 	if e.late.Load().ended.Load() {
-		_ = backoff.Sleep(ctx, CheckInterval) // the check of another late request replaces it meanwhile
+		_ = backoff.Sleep(ctx, CheckInterval) // any other late request becomes e.late within this time
 	}
 	return !e.late.Load().ended.Load()
 }
 
-// canSendMore tests the suspect's link. It reports whether the test data exceeds rate, or all that the suspect has sent
-// since its last report comes close to linkRate. Its blocks have then waited for the links of their readers.
+// canSendMore tests the suspect's link. It reports whether the test data exceeds rate, or the suspect has sent at over
+// half of linkRate since its last report. Its blocks have then waited for the links of their readers.
 func (e *examination) canSendMore(ctx context.Context, suspect *watch, rate, linkRate float64) bool {
 	if tested, _ := e.d.testLink(ctx, e.suspect, suspectFactor*rate); tested > rate {
 		return true
 	}
-	suspect.first = suspect.last
-	return suspect.update(ctx) && suspectFactor*(suspect.sent()-suspect.rate(0)) > linkRate
+	recent := *suspect
+	recent.first = suspect.last
+	if !recent.update(ctx) { // the test may have delayed the report, which happens on a very slow link
+		return false
+	}
+	finished := recent.sent() - recent.rate(0)
+	return suspectFactor*finished > linkRate
 }
 
 func (e *examination) exclusion(cause string, scope Scope, rate, usual float64) *Exclusion {
