@@ -141,6 +141,12 @@ func (tr trial) waitForShortRequests() {
 	tr.e.d.paces.Observe(time.Now(), tr.e.late.Load().kind(), "reference", sample{Waited: 150 * time.Millisecond})
 }
 
+func (tr trial) replaceRequestSoon() {
+	tr.endRequest()
+	late := tr.e.late.Load()
+	time.AfterFunc(CheckInterval, func() { tr.e.late.Store(tr.e.d.Begin(late.Source, late.req)) })
+}
+
 func (tr trial) excludeAsRelay() {
 	relay := entry{Value: new(Exclusion), Expires: time.Now().Add(time.Hour)}
 	relay.Key.member = "suspect"
@@ -200,7 +206,7 @@ func TestJudgeReports(t *testing.T) {
 }
 
 // A relay also lags while other links are congested, which may have ended by the time of the tests.
-func TestJudgeRelay(t *testing.T) {
+func TestVerdictOnALaggingRelay(t *testing.T) {
 	for name, c := range map[string]struct {
 		suspect modelMember
 		prepare func(trial)
@@ -208,6 +214,7 @@ func TestJudgeRelay(t *testing.T) {
 	}{
 		"nothing to forward":         {want: true},
 		"the wait has ended":         {prepare: trial.endRequest},
+		"between two requests":       {prepare: trial.replaceRequestSoon, want: true},
 		"backlog on its own link":    {suspect: modelMember{link: 2}, prepare: trial.addSendBacklog, want: true},
 		"backlog on a reader's link": {prepare: trial.addSendBacklog},
 	} {
@@ -223,4 +230,29 @@ func TestJudgeRelay(t *testing.T) {
 			}
 		})
 	}
+}
+
+// A relay that serves its other readers at full speed has little room for test data.
+func TestRelayThatSendsToOthersCanSendMore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tr := newTrial(t, modelMember{link: 2}, modelMember{})
+		tr.suspect.last.SentBytes -= healthyRate / 4 * modelGeometry.BlockBytes
+		if !tr.e.canSendMore(t.Context(), tr.suspect, healthyRate/10, healthyRate) {
+			t.Error("the blocks for other readers do not count")
+		}
+	})
+}
+
+func TestDownloadsThatKeepUpAreJudgedByTheirTotal(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		tr := newTrial(t, modelMember{download: healthyRate / 2}, modelMember{})
+		tr.waitForShortRequests()
+		time.Sleep(roundTime)
+		tr.suspect.update(t.Context())
+		tr.suspect.first.OriginResponses = 10
+		tr.suspect.last.OriginResponses = 10
+		if tr.e.findFastDownloader(t.Context(), tr.suspect, []*watch{tr.reference}) != nil {
+			t.Error("ten downloads with a good total are worth a test")
+		}
+	})
 }
