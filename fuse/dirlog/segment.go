@@ -136,6 +136,9 @@ func allocate(f *os.File, off, n int64) error {
 		return nil
 	}
 	err := unix.Fallocate(int(f.Fd()), 0, off, n)
+	for errors.Is(err, unix.EINTR) { // on older kernels, any signal interrupts an allocation in memory
+		err = unix.Fallocate(int(f.Fd()), 0, off, n)
+	}
 	if !errors.Is(err, unix.EOPNOTSUPP) {
 		return err
 	}
