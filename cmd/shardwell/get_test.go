@@ -34,12 +34,13 @@ func (s fakeSource) List(_ context.Context, req objects.ListRequest, yield func(
 		if dir, _, deeper := strings.Cut(rest, "/"); deeper {
 			e = objects.Entry{Name: dir + "/"}
 		}
-		if !seen[e.Name] {
-			seen[e.Name] = true
+		isOwnMarker := rest == ""
+		if !seen[e.Name] && !isOwnMarker {
 			if err := yield(e); err != nil {
 				return err
 			}
 		}
+		seen[e.Name] = true
 	}
 	if len(seen) == 0 {
 		return objstore.ErrNotExist

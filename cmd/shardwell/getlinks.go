@@ -291,8 +291,7 @@ func (g *getter) isGone(ctx context.Context, base, destination string, chain []s
 	if err := g.from.Read(ctx, read, exists, discard); !errors.Is(err, objstore.ErrNotExist) {
 		return false
 	}
-	list := objects.ListRequest{URI: base + destination + "/", Options: options, RefuseStale: true}
-	if err := g.from.List(ctx, list, exists); err != nil && !errors.Is(err, objstore.ErrNotExist) {
+	if !g.hasNoFiles(ctx, base+destination+"/") {
 		return false
 	}
 	// A running job moves its link and then deletes the old checkpoint. A copy without that link would look like a run
@@ -307,6 +306,29 @@ func (g *getter) isGone(ctx context.Context, base, destination string, chain []s
 			return nil
 		}
 		if g.from.Read(ctx, read, unchanged, discard) != nil {
+			return false
+		}
+	}
+	return true
+}
+
+// hasNoFiles reports whether the origin confirms that the directory uri holds at most empty directories. A deleted
+// checkpoint can leave those behind; see [getter.keepsEmptyDir].
+func (g *getter) hasNoFiles(ctx context.Context, uri string) bool {
+	var subdirs []string
+	req := objects.ListRequest{URI: uri, Options: g.uncachedOptions(), RefuseStale: true}
+	err := g.from.List(ctx, req, func(e objects.Entry) error {
+		if !strings.HasSuffix(e.Name, "/") {
+			return os.ErrExist
+		}
+		subdirs = append(subdirs, uri+e.Name)
+		return nil
+	})
+	if err != nil && !errors.Is(err, objstore.ErrNotExist) {
+		return false
+	}
+	for _, subdir := range subdirs {
+		if !g.hasNoFiles(ctx, subdir) {
 			return false
 		}
 	}

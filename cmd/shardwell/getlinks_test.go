@@ -170,6 +170,7 @@ func TestGetOfARunThatHasMovedOn(t *testing.T) {
 		fails        bool
 	}{
 		{name: "gone", origin: fakeSource{"best": "@100"}, message: "warning: skipped best"},
+		{name: "gone but for empty directories", origin: fakeSource{"best": "@100", "100/a/b/": ""}, message: "skipped best"},
 		{name: "gone behind a link", origin: fakeSource{"best": "@last/model", "last": "@100"}, message: "skipped best"},
 		{name: "gone, but the user has it", here: fakeSource{".aws/key": "secret"}, origin: fakeSource{"best": "@.aws/key"}},
 		{name: "outdated link", here: fakeSource{"best": "@50", "50/model": "x"}, origin: fakeSource{"best": "@100"}},
@@ -225,6 +226,7 @@ func TestGetSkipsNoLinkWithoutConfirmation(t *testing.T) {
 		nil,
 		{"last": "@100", "100": "data"},
 		{"last": "@100", "100/model": "data"},
+		{"last": "@100", "100/a/": "", "100/b/c/model": "data"},
 		{"last": "@200", "200/model": "data"},
 	} {
 		g := &getter{from: cachedSource{fakeSource{"last": "@100"}, current}, s: streams{err: io.Discard}, allowStale: true}

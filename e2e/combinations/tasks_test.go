@@ -115,14 +115,14 @@ with open("stats.json", "w") as first, open(sys.argv[1] + "/stats.json", "w") as
 	// rotate reuses a temporary name, and deletes the checkpoint to which a link points.
 	rotate = `cd work
 		for step in 100 200; do
-			mkdir $step
+			mkdir -p $step/state
 			echo $step >last.tmp
-			mv last.tmp $step/model.pt
+			mv last.tmp $step/state/model.pt
 			ln -sfn $step latest
 		done
 		ln -s 100 best
 		rm -r 100`
-	useRotated = `cd work; cat latest/model.pt; test ! -e best; mkdir -p latest/__pycache__`
+	useRotated = `cd work; cat latest/state/model.pt; test ! -e best; mkdir -p latest/__pycache__`
 
 	// fillHub makes the calls of huggingface_hub, which moves a blob if it cannot link to it.
 	fillHub = `mkdir -p work/models--org--name; cd work/models--org--name
