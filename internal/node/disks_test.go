@@ -259,3 +259,21 @@ func TestPassthroughIsLimitedOnEveryDisk(t *testing.T) {
 		t.Errorf("%d of %d objects have passthrough", lent, objects)
 	}
 }
+
+func TestNodeKnowsThatItsCacheIsInMemory(t *testing.T) {
+	machinetest.Need(t, machinetest.Mount, machinetest.LoopDevice)
+	t.Parallel()
+	tmpfs := t.TempDir()
+	if err := unix.Mount("tmpfs", tmpfs, "tmpfs", 0, "size=64m"); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = unix.Unmount(tmpfs, unix.MNT_DETACH) })
+	o := newOrigin(t, testFiles())
+	for dir, want := range map[string]bool{tmpfs: true, newFailingDisk(t).dir: false} {
+		cfg := testConfig(t, o.URL())
+		cfg.CacheDirs[0].Path = filepath.Join(dir, "cache")
+		if got := start(t, cfg).cacheInMemory; got != want {
+			t.Errorf("with a cache in %s, cacheInMemory = %v", dir, got)
+		}
+	}
+}

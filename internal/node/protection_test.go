@@ -33,6 +33,33 @@ func TestWarmUpReplacesOtherFilesOfItsDirectory(t *testing.T) {
 	n.warmUp(t, &warm.Target{Sources: []string{"s3://data/d/*.new"}}, warm.PhaseCached)
 }
 
+func TestWarmUpCountsTheDataOfLRUMountsAsFree(t *testing.T) {
+	shorttest.Skip(t)
+	t.Parallel()
+	for _, policy := range []evict.Policy{evict.LRU, evict.Epoch} {
+		mounted := shards(36, 512<<10)
+		o := newOrigin(t, mounted)
+		for key, data := range shards(24, 512<<10) {
+			put(t, o, "new/"+key, data)
+		}
+		n := startCluster(t, o.URL(), 1, withSmallCache)[0]
+		rule := dataset.Rule{Dataset: evict.Dataset{Origin: o.URL(), Bucket: "data", Prefix: "d/"}, Policy: policy}
+		release := n.policy.Registry.Claim(t.Context(), rule)
+		n.warmUp(t, &warm.Target{Sources: []string{"s3://data/d/"}}, warm.PhaseCached)
+
+		var phase string
+		err := n.Warm(t.Context(), warm.Load, &warm.Target{Sources: []string{"s3://data/new/"}}, nil,
+			func(s *warm.Status) error {
+				phase = s.Phase
+				return nil
+			})
+		if cached := phase == warm.PhaseCached; cached != (policy == evict.LRU) {
+			t.Errorf("beside a mount with the policy %v, the warm-up ended in phase %q: %v", policy, phase, err)
+		}
+		release()
+	}
+}
+
 func TestStandInKeepsItsOwnMountedData(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
