@@ -15,7 +15,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        targets: [e2e-kubernetes, e2e-upgrade, e2e-alerts]
+        targets: [e2e-kubernetes, e2e-upgrade, e2e-alerts, race-all]
     uses: ./.github/workflows/suite.yaml
     with:
       targets: ${{ matrix.targets }}
