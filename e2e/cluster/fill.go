@@ -14,12 +14,15 @@ const (
 	releaseTime = 4 * time.Second // a dataset stays protected for 3 s after its last unmount
 )
 
+// FillBytes returns how much data [Cluster.Fill] creates for each node.
+func FillBytes(cacheBytes int64) int64 { return cacheBytes * 3 / 2 }
+
 // Fill fills the caches, of cacheBytes each, with files that it creates in dir. The nodes must have dir as an
 // --origin-dir. If mounted is true, the files stay mounted on the first node.
 func (c *Cluster) Fill(dir string, cacheBytes int64, mounted bool) error {
 	for i := range len(c.Nodes) * fillFiles {
 		path := filepath.Join(dir, fmt.Sprint(i))
-		if err := errors.Join(os.WriteFile(path, nil, 0o644), os.Truncate(path, cacheBytes*3/2/fillFiles)); err != nil {
+		if err := errors.Join(os.WriteFile(path, nil, 0o644), os.Truncate(path, FillBytes(cacheBytes)/fillFiles)); err != nil {
 			return err
 		}
 	}

@@ -6,14 +6,19 @@ import (
 	"fmt"
 
 	"github.com/shardwell/shardwell/e2e/cage"
+	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-const smallCacheBytes = 40 << 20 // of a node whose cache starts full
+// The sizes of a node whose cache starts full.
+const (
+	smallCacheBytes   = 40 << 20
+	smallReserveBytes = 4 << 20
+)
 
-// fillCaches fills the caches from the origin directory old.
-func (s *site) fillCaches(old string) {
-	must(s.t, s.Fill(old, smallCacheBytes, s.has("mounted")))
+// fillCaches fills the caches from the origin directory s.old.
+func (s *site) fillCaches() {
+	must(s.t, s.Fill(s.old, smallCacheBytes, s.has("mounted")))
 	s.filledBytes = make(map[*cage.Process]int64)
 	for _, n := range s.Nodes {
 		status, err := n.Status()
@@ -23,11 +28,17 @@ func (s *site) fillCaches(old string) {
 }
 
 // downloadedBytes returns what the task has read from the origin. A directory counts nothing, so the nodes' counters
-// stand in for it. They miss the reads of a daemon that has exited.
-func (s *site) downloadedBytes(cost origin.Requests) (total int64) {
+// stand in for it.
+func (s *site) downloadedBytes(cost origin.Requests) int64 {
 	if s.has("s3") {
 		return cost.Where(func(r origin.Request) bool { return !r.Test }).Bytes()
 	}
+	return s.fetchedBytes()
+}
+
+// fetchedBytes returns what the nodes have read from any origin since their caches were filled. It misses the reads of
+// a daemon that has exited.
+func (s *site) fetchedBytes() (total int64) {
 	for _, n := range s.Nodes {
 		if n.Running() {
 			status, err := n.Status()
@@ -55,6 +66,29 @@ func (s *site) checkDownloads(cost origin.Requests) error {
 	s.t.Logf("%.2f copies from the origin", copies)
 	if copies > allowed+0.05 {
 		return fmt.Errorf("the origin sent %.2f copies of the data, want at most %v", copies, allowed)
+	}
+	return nil
+}
+
+// checkOldData fails if a join has cost the caches their mounted data. A build that evicts chunks before they have
+// moved would otherwise seem cheaper, because it has more room for the task's data.
+func (s *site) checkOldData() error {
+	if !s.has("mounted join") || s.has("warmuri") { // that task evicts by force
+		return nil
+	}
+	dir, err := s.Nodes[1].Mount("file://" + s.old) // the first node's mount has the data in its page cache
+	if err != nil {
+		return err
+	}
+	before := s.fetchedBytes()
+	if err := sh(`cat "$1"/* >/dev/null`, dir); err != nil {
+		return err
+	}
+	hitBytes := 2*cluster.FillBytes(smallCacheBytes) - (s.fetchedBytes() - before)
+	share := float64(hitBytes) / (2 * (smallCacheBytes - smallReserveBytes))
+	s.t.Logf("%.2f of the old data is still cached", share)
+	if share < 0.9 { // saves may replace a little
+		return fmt.Errorf("only %.2f of the mounted data is still cached after the join", share)
 	}
 	return nil
 }

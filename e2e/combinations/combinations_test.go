@@ -116,6 +116,7 @@ func try(t *testing.T, c combination, binary, want string) outcome {
 	counts := func(r origin.Request) bool { return r.Op != origin.OpGet || !isArrival(r) }
 	cost := s.Origin.Requests().WithoutHedges().Where(counts)
 	s.do(func() error { return s.checkDownloads(cost) })
+	s.do(s.checkOldData)
 	return outcome{judge(c, s.result, want), cost, s.Logs(15)}
 }
 

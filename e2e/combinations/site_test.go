@@ -41,6 +41,7 @@ type site struct {
 	put     func(name string, data []byte) error // adds a file to the dataset at the origin
 	serial  int
 
+	old         string                  // the origin directory from which the caches are filled
 	filledBytes map[*cage.Process]int64 // what each daemon had read from an origin before the task
 }
 
@@ -66,9 +67,9 @@ func (s *site) start(binary string) {
 	keys := "[default]\naws_access_key_id = tenant\naws_secret_access_key = " + secretKey
 	must(s.t, os.WriteFile(s.path("keys"), []byte(keys), 0o600))
 	must(s.t, os.Symlink(s.Tools.Shardwell, s.path("mount.shardwell")))
-	old := s.newDir()
+	s.old = s.newDir()
 	if !s.has("empty") { // little memory makes the nodes depend on their disks
-		flags = append(flags, "--origin-dir", old, "--memory", "64Mi", "--relay-reserve", "4Mi")
+		flags = append(flags, "--origin-dir", s.old, "--memory", "64Mi", "--relay-reserve", fmt.Sprint(smallReserveBytes))
 	}
 	count := 2
 	if s.has("drain") {
@@ -88,7 +89,7 @@ func (s *site) start(binary string) {
 	}
 	must(s.t, s.WaitMembers(count))
 	if !s.has("empty") {
-		s.fillCaches(old)
+		s.fillCaches()
 	}
 	if s.has("join") {
 		s.newNode(flags)
