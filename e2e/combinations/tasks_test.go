@@ -112,17 +112,21 @@ with open("stats.json", "w") as first, open(sys.argv[1] + "/stats.json", "w") as
         stats.write(directory[-3:])' `
 	listClasses = `ls -A; find . -name '*.json*' | sort`
 
-	// rotate reuses a temporary name, and deletes the checkpoint to which a link points.
+	// rotate reuses a temporary name, and deletes the checkpoints to which links point.
 	rotate = `cd work
 		for step in 100 200; do
-			mkdir -p $step/state
+			mkdir $step
 			echo $step >last.tmp
-			mv last.tmp $step/state/model.pt
+			mv last.tmp $step/model.pt
 			ln -sfn $step latest
 		done
 		ln -s 100 best
-		rm -r 100`
-	useRotated = `cd work; cat latest/state/model.pt; test ! -e best; mkdir -p latest/__pycache__`
+		rm -r 100
+		mkdir -p 50/state
+		echo 50 >50/state/model.pt
+		ln -s 50 first
+		rm -r 50/state`
+	useRotated = `cd work; cat latest/model.pt; test ! -e best; test ! -e first/state; mkdir -p latest/__pycache__`
 
 	// fillHub makes the calls of huggingface_hub, which moves a blob if it cannot link to it.
 	fillHub = `mkdir -p work/models--org--name; cd work/models--org--name
