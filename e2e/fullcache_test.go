@@ -254,6 +254,13 @@ func TestFullCacheKeepsItsPartOfALargeDataset(t *testing.T) {
 				if tt.epoch > 0 {
 					flags = []string{"--protect-for", (tt.epoch / 3).String()}
 				}
+				// As on a real disk, the relay reserve must hold the 512 small files that a mount can prefetch. Otherwise
+				// they are downloaded again whenever the mount loses track of the order.
+				reserveBytes := s.cacheBytes / 64
+				if s.name == "small" {
+					reserveBytes = 20 << 20
+					flags = append(flags, "--relay-reserve", fmt.Sprint(reserveBytes))
+				}
 				f := startFullCache(t, s, origin.NewMemory(), flags...)
 				files := f.dataset("d/", tt.multiple)
 				f.mount()
@@ -262,7 +269,7 @@ func TestFullCacheKeepsItsPartOfALargeDataset(t *testing.T) {
 					copies += f.pacedEpoch(files, tt.shuffle, tt.epoch)
 				}
 				// The relay reserve, the subdirectories and each file's header take the rest.
-				keptFiles := float64(int64(s.nodes)*(s.cacheBytes*63/64-1<<20)) / float64(s.fileBytes+1<<10)
+				keptFiles := float64(int64(s.nodes)*(s.cacheBytes-reserveBytes-1<<20)) / float64(s.fileBytes+1<<10)
 				allowance := 1.03
 				if s.records {
 					allowance = 1.25 // even without eviction, rounding to blocks and chunks adds about a fifth
