@@ -92,7 +92,7 @@ func TestInvalidRunsAreNotPublished(t *testing.T) {
 	}
 }
 
-func TestOptionalRowsAppearOnceMeasured(t *testing.T) {
+func TestRowsShowTheirMeasures(t *testing.T) {
 	r, err := readResults(root)
 	must(t, err)
 	var log bytes.Buffer
