@@ -111,7 +111,8 @@ func TestRowsShowTheirMeasures(t *testing.T) {
 		}
 	}
 	for epoch := range 4 {
-		const format = `{"measure":"utilization","detail":"%s, shardwell, epoch %d","value":0.%d}` + "\n"
+		const format = `{"measure":"utilization","detail":"%s, shardwell, epoch %d","value":0.%d,` +
+			`"evidence":[{"OriginRequests":"GET 206: 7, LIST 200: 2"}]}` + "\n"
 		fmt.Fprintf(&log, format, "fresh", epoch+1, epoch+1)
 		fmt.Fprintf(&log, format, "expired", epoch+1, epoch+5)
 	}
@@ -132,6 +133,7 @@ func TestRowsShowTheirMeasures(t *testing.T) {
 
 		"expired data | 60%, 80% |":          "docs/benchmarks.md",
 		"fresh data | 20%, 40% |":            "docs/benchmarks.md",
+		"fresh data, 7 |":                    "docs/benchmarks.md",
 		"| 5000 | 9000 ":                     "docs/benchmarks.md",
 		"| 125.0 s | At least 799.9 s":       "docs/benchmarks.md",
 		"cores**, or 7 with":                 "docs/benchmarks.md",
