@@ -12,19 +12,21 @@ import (
 	"github.com/shardwell/shardwell/base/shorttest"
 )
 
-// fakeRepository holds e2e/qualify, and a make whose target $FAIL fails and whose target $KILL kills its caller.
+// fakeRepository holds e2e/qualify and a fake make. Its target $FAIL fails, $KILL kills its caller, and $EDIT edits
+// the product.
 const fakeRepository = `
 git init -q
 git config user.name test
 git config user.email test@example.com
-mkdir -p .ci bin cache docs e2e/kernels e2e/cluster internal/simulation
+mkdir -p .ci bin cache docs e2e/kernels e2e/cluster e2e/plot internal/simulation
 cp "$SCRIPT" e2e
 cat >bin/make <<'EOF'
 #!/bin/sh
-[ -z "$CASES" ] && [ -n "$NO_SHARDWELL_SKIPS" ] || exit 1
+[ -z "$CASES$GNUMAKEFLAGS$SIMULATION_SEED" ] && [ -n "$NO_SHARDWELL_SKIPS" ] || exit 1
 case ${1:-ci} in
 "$FAIL") exit 1 ;;
 "$KILL") kill -KILL $PPID ;;
+"$EDIT") echo x >>cache/cache.go ;;
 bench-compare) echo '{"measure":"save","value":2,"detail":"2 / 1 s; WORSE"}' ;;
 esac
 EOF
@@ -56,7 +58,10 @@ func TestQualifyRunsWhatHasNotPassedOnThisCode(t *testing.T) {
 		{"KILL=e2e-alerts qualify base", "month eviction combinations alerts", "", false},
 		{"qualify base none", "", `alerts .* unfinished`, false},
 		{"qualify base", "alerts race bench soak kubernetes frameworks upgrade conformance kernels release", "", true},
-		{"change docs/a.md cache/README.md; qualify base", "", "", true},
+		{"change docs/a.md cache/README.md e2e/plot/a.tmpl; qualify base", "", `Base: \w+ \(change`, true},
+		{"EDIT=soak qualify base soak", "soak", "changed while it ran", false},
+		{"git checkout -q .; GNUMAKEFLAGS=-i SIMULATION_SEED=1 qualify base", "soak", "", true},
+		{"change NOTICE; qualify base", "release", "", true},
 		{"change e2e/kernels/run; qualify base", "kernels", "", true},
 		{"change cache/cache_test.go; qualify base", "ci race", "", true},
 		{"change e2e/cluster/node.go; qualify base", "ci", "", true},
@@ -65,6 +70,7 @@ func TestQualifyRunsWhatHasNotPassedOnThisCode(t *testing.T) {
 		{"CASES=one qualify HEAD", "combinations bench", `WORSE than.*\n  save: 2 / 1 s\n$`, true},
 		{"touch cache/new.go; qualify base", "", "uncommitted changes", false},
 		{"change cache/new.go; qualify base month", "month", `ci .* passed, STALE\nmonth .* passed\n`, false},
+		{"change Makefile; qualify base none", "", `month .* passed, STALE`, false},
 	} {
 		cmd := exec.Command("sh", "-ec", change+c.command)
 		cmd.Dir = dir
