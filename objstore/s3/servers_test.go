@@ -71,7 +71,8 @@ var writeDefects = map[string]writeDefect{
 	"SeaweedFS versioned": {partCopies: true, uploadTimes: true},
 	"Ceph versioned":      {unenforced: allConditions},
 	"versitygw versioned": {
-		unenforced: []string{objstore.PutCreate, objstore.CompleteCreate, objstore.CopyCreate, objstore.CopyReplace},
+		deletedKeys: true,
+		unenforced:  []string{objstore.PutCreate, objstore.CompleteCreate, objstore.CopyCreate, objstore.CopyReplace},
 	},
 
 	"ceph":          {unenforced: partConditions},
