@@ -18,7 +18,7 @@ const fakeRepository = `
 git init -q
 git config user.name test
 git config user.email test@example.com
-mkdir -p .ci bin cache docs e2e/kernels e2e/cluster e2e/plot internal/simulation objstore/s3
+mkdir -p .ci bin cache docs fuse e2e/kernels e2e/cluster e2e/plot internal/simulation objstore/s3
 cp "$SCRIPT" e2e
 cat >bin/make <<'EOF'
 #!/bin/sh
@@ -64,6 +64,7 @@ func TestQualifyRunsWhatHasNotPassedOnThisCode(t *testing.T) {
 		{"change NOTICE; qualify base", "release", "", true},
 		{"change e2e/kernels/run; qualify base", "kernels", "", true},
 		{"change cache/cache_test.go; qualify base", "ci race", "", true},
+		{"change fuse/fuse_test.go; qualify base", "ci race kernels", "", true},
 		{"change objstore/s3/servers_test.go; qualify base", "conformance", "", true},
 		{"change e2e/cluster/node.go; qualify base", "ci", "", true},
 		{"change e2e/upgrade_test.go; qualify base", "upgrade", "", true},
