@@ -87,7 +87,12 @@ func (s *site) checkOldData() error {
 	hitBytes := 2*cluster.FillBytes(smallCacheBytes) - (s.fetchedBytes() - before)
 	share := float64(hitBytes) / (2 * (smallCacheBytes - smallReserveBytes))
 	s.t.Logf("%.2f of the old data is still cached", share)
-	if share < 0.9 { // saves may replace a little
+	minShare := 0.9
+	if tasks[s.combination[task]].reads == saved {
+		// Saves replace up to 4 MB, and eviction then frees another eighth of each cache, because the caches are tiny.
+		minShare = 0.8
+	}
+	if share < minShare {
 		return fmt.Errorf("only %.2f of the mounted data is still cached after the join", share)
 	}
 	return nil
