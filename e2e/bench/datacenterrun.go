@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math"
 	"os"
-	"os/exec"
 	"time"
 
 	"github.com/shardwell/shardwell/e2e/cage"
@@ -158,14 +157,9 @@ func (s *site) shape() error {
 			return err
 		}
 	}
-	for _, h := range hosts { // BBR, which may be the default, depends on the kernel's clock more than CUBIC does
-		route := exec.Command("ip", "-n", h.NS, "route", "replace", cage.Network, "dev", "eth0",
-			"congctl", "cubic")
+	for _, h := range hosts {
 		if err := h.UseLargePackets(); err != nil {
 			return err
-		}
-		if text, err := route.CombinedOutput(); err != nil {
-			return fmt.Errorf("select CUBIC on %s: %w: %s", h.Name, err, text)
 		}
 	}
 	return nil

@@ -1,5 +1,5 @@
 // Package cage builds a test network from Linux network namespaces on a bridge. It runs processes
-// in them, shapes their links and counts traffic. It requires root and iproute2.
+// in them, shapes and delays their links and counts traffic. It requires root and iproute2.
 //
 // Processes die with the test process, and the next cage removes whatever a killed test left
 // behind. The root network namespace is not modified. All hosts share the test's mount namespace,
@@ -7,6 +7,7 @@
 package cage
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -16,6 +17,7 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 )
 
 // prefix starts the name of every namespace and temporary directory.
@@ -76,6 +78,39 @@ func New() (*Cage, error) {
 
 // Host adds a host with the next free address. The name has at most 8 letters and digits.
 func (c *Cage) Host(name string) (*Host, error) {
+	return c.addHost(name, func(h *Host, port string) error {
+		mtu := strconv.Itoa(netMTU)
+		return ip("-n", c.bridge.NS, "link", "add", port, "mtu", mtu, "type", "veth",
+			"peer", "name", "eth0", "mtu", mtu, "netns", h.NS)
+	})
+}
+
+// DistantHost is like [Cage.Host], but all traffic of the host takes the path p.
+func (c *Cage) DistantHost(name string, p Path) (*Host, error) {
+	if p.RateMbit <= 0 {
+		return nil, errors.New("cage: a path needs a rate")
+	}
+	p.Queue = cmp.Or(p.Queue, defaultQueueMS*time.Millisecond)
+	return c.addHost(name, func(h *Host, port string) error {
+		far, err := h.openTAP("eth0")
+		if err != nil {
+			return err
+		}
+		near, err := c.bridge.openTAP(port)
+		if err != nil {
+			return errors.Join(err, far.Close())
+		}
+		h.line = startDelayLine(p, near, far)
+		// A real service has many servers, so a connection cannot start with what earlier ones have learned.
+		return h.setTCP("no_metrics_save", "1")
+	})
+}
+
+// addHost calls connect to create the host's eth0 and the device port in the bridge's namespace.
+//
+// Whatever the machine's defaults are, the host uses CUBIC and the buffer limits of most distributions. The route
+// selects CUBIC, because a namespace can set its default only to an algorithm that the machine allows to all users.
+func (c *Cage) addHost(name string, connect func(h *Host, port string) error) (*Host, error) {
 	c.mu.Lock()
 	n, bridge := len(c.hosts)+1, c.newHostBridge
 	c.mu.Unlock()
@@ -86,9 +121,11 @@ func (c *Cage) Host(name string) (*Host, error) {
 	if err != nil {
 		return nil, err
 	}
+	c.mu.Lock()
+	c.hosts = append(c.hosts, h)
+	c.mu.Unlock()
 	port := "p-" + name
-	err = ip("-n", c.bridge.NS, "link", "add", port, "mtu", strconv.Itoa(netMTU), "type", "veth",
-		"peer", "name", "eth0", "mtu", strconv.Itoa(netMTU), "netns", h.NS)
+	err = connect(h, port)
 	for _, args := range [][]string{
 		{"-n", c.bridge.NS, "link", "set", port, "master", bridge, "up"},
 		{"-n", h.NS, "addr", "add", h.IP + "/16", "dev", "eth0"},
@@ -101,10 +138,10 @@ func (c *Cage) Host(name string) (*Host, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.mu.Lock()
-	c.hosts = append(c.hosts, h)
-	c.mu.Unlock()
-	return h, nil
+	err = errors.Join(
+		h.SetCongestionControl("cubic"), h.setTCP("rmem", "4096 131072 6291456"), h.setTCP("wmem", "4096 16384 4194304"),
+	)
+	return h, err
 }
 
 // Rack adds a second bridge, connected to the first by l. Hosts added later attach to it.
@@ -156,6 +193,9 @@ func (c *Cage) Close() error {
 	var errs []error
 	for _, h := range hosts {
 		errs = append(errs, h.stopAll())
+		if h.line != nil {
+			errs = append(errs, h.line.close())
+		}
 	}
 	errs = append(errs, detachBelow(c.Dir))
 	if c.bridge != nil {

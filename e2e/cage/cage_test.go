@@ -2,6 +2,7 @@ package cage_test
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net"
 	"os"
@@ -62,6 +63,17 @@ func send(t *testing.T, ln net.Listener, n int) {
 	})
 }
 
+// serve runs send on h, and returns its address.
+func serve(t *testing.T, h *cage.Host, n int) string {
+	t.Helper()
+	ln, err := h.Listen(h.IP + ":9000")
+	if err != nil {
+		t.Fatal(err)
+	}
+	send(t, ln, n)
+	return ln.Addr().String()
+}
+
 // fetch reads from send and returns the times to the first and last byte.
 func fetch(t *testing.T, from *cage.Host, addr string, n int) (first, last time.Duration) {
 	t.Helper()
@@ -85,39 +97,14 @@ func fetch(t *testing.T, from *cage.Host, addr string, n int) (first, last time.
 	return first, time.Since(start)
 }
 
-func TestShapedAndDelayed(t *testing.T) {
+func TestShapedHost(t *testing.T) {
 	const bytes = 16 << 20
 	c := newCage(t)
 	a, b := newHost(t, c, "a"), newHost(t, c, "b")
 	if err := a.Shape(cage.Link{RateMbit: 500}); err != nil {
 		t.Fatal(err)
 	}
-	inner, err := a.Listen("127.0.0.1:8000")
-	if err != nil {
-		t.Fatal(err)
-	}
-	send(t, inner, bytes)
-	outer, err := a.Listen(a.IP + ":9000")
-	if err != nil {
-		t.Fatal(err)
-	}
-	const oneWay = 15 * time.Millisecond
-	d := &cage.Delay{OneWay: oneWay, Dial: func(ctx context.Context) (net.Conn, error) {
-		return a.Dial(ctx, "tcp", "127.0.0.1:8000")
-	}}
-	ctx, cancel := context.WithCancel(t.Context())
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		if err := d.Serve(ctx, outer); err != nil {
-			t.Error(err)
-		}
-	})
-	defer wg.Wait()
-	defer cancel()
-	first, last := fetch(t, b, a.IP+":9000", bytes)
-	if first < 4*oneWay || first > 4*oneWay+100*time.Millisecond {
-		t.Errorf("first byte after %v, want about %v", first, 4*oneWay)
-	}
+	first, last := fetch(t, b, serve(t, a, bytes), bytes)
 	// 16 MiB takes 268 ms at 500 Mbit/s.
 	if d := last - first; d < 250*time.Millisecond || d > 600*time.Millisecond {
 		t.Errorf("%d bytes in %v, want about 280 ms", bytes, d)
@@ -128,6 +115,41 @@ func TestShapedAndDelayed(t *testing.T) {
 	}
 	if received < bytes || received > bytes*11/10 {
 		t.Errorf("interface of b received %d bytes, want a little over %d", received, bytes)
+	}
+}
+
+// The bounds are lower ones, which a busy machine cannot break.
+func TestDistantHost(t *testing.T) {
+	const bytes, roundTrip = 1 << 20, 20 * time.Millisecond
+	for name, tt := range map[string]struct {
+		path    cage.Path
+		minTime time.Duration // of the body
+	}{
+		"slow start": {cage.Path{RateMbit: 10_000}, 4 * roundTrip},
+		"rate":       {cage.Path{RateMbit: 10}, 700 * time.Millisecond},
+		"loss":       {cage.Path{RateMbit: 10_000, LossPercent: 3}, 4 * roundTrip},
+	} {
+		t.Run(name, func(t *testing.T) {
+			c := newCage(t)
+			tt.path.RoundTrip = roundTrip
+			far, err := c.DistantHost("far", tt.path)
+			if err != nil {
+				t.Fatal(err)
+			}
+			near := newHost(t, c, "near")
+			first, last := fetch(t, near, serve(t, far, bytes), bytes)
+			if first < 2*roundTrip || last < 2*roundTrip+tt.minTime {
+				t.Errorf("first byte after %v, last after %v", first, last)
+			}
+			_, sent, errSent := far.Bytes()
+			received, _, errReceived := near.Bytes()
+			if err := errors.Join(errSent, errReceived); err != nil {
+				t.Fatal(err)
+			}
+			if lost := sent - received; tt.path.LossPercent > 0 && lost <= 0 {
+				t.Errorf("sent %d bytes, of which %d arrived", sent, received)
+			}
+		})
 	}
 }
 

@@ -23,6 +23,7 @@ type Host struct {
 	NS   string // namespace name for ip-netns(8)
 
 	cage *Cage
+	line *delayLine // nil unless the host is distant
 
 	mu    sync.Mutex
 	procs []*Process
@@ -104,13 +105,15 @@ type Link struct {
 	QueueMS  int // maximum queueing delay; 0 means 50
 }
 
+const defaultQueueMS = 50
+
 // burstBytes is 2 ms at 500 Mbit/s. A smaller tbf burst loses throughput when timers are late.
 const burstBytes = 128 << 10
 
 // Shape limits the host's send and receive rates.
 func (h *Host) Shape(l Link) error {
 	if l.QueueMS == 0 {
-		l.QueueMS = 50
+		l.QueueMS = defaultQueueMS
 	}
 	for _, dev := range [][2]string{{h.NS, "eth0"}, {h.cage.bridge.NS, "p-" + h.Name}} {
 		if l.RateMbit == 0 {
@@ -156,8 +159,18 @@ func (h *Host) UseLargePackets() error {
 	return errors.Join(
 		ip("-n", h.NS, "link", "set", "eth0", "mtu", mtu),
 		ip("-n", h.cage.bridge.NS, "link", "set", "p-"+h.Name, "mtu", mtu),
-		h.Do(func() error { return os.WriteFile("/proc/sys/net/ipv4/tcp_min_tso_segs", []byte("7"), 0) }),
+		h.setTCP("min_tso_segs", "7"),
 	)
+}
+
+// setTCP sets the sysctl net.ipv4.tcp_NAME in the host's namespace.
+func (h *Host) setTCP(name, value string) error {
+	return h.Do(func() error { return os.WriteFile("/proc/sys/net/ipv4/tcp_"+name, []byte(value), 0) })
+}
+
+// SetCongestionControl selects the algorithm, such as "bbr", with which the host's new connections send.
+func (h *Host) SetCongestionControl(algorithm string) error {
+	return ip("-n", h.NS, "route", "replace", Network, "dev", "eth0", "src", h.IP, "congctl", algorithm)
 }
 
 // SetLink connects or disconnects the host.
