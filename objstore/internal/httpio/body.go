@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/http/httptrace"
 	"strings"
@@ -67,12 +68,14 @@ func checkHeader(header http.Header) error {
 // send makes one request. If its server falls silent, send closes the idle connections, so that further
 // requests do not wait on each dead one in turn.
 func (t *Transport) send(req *http.Request) (*http.Response, error) {
-	var server string
+	var conn net.Conn
+	var sent time.Time
 	stop := func() bool { return false }
 	watch := func(info httptrace.GotConnInfo) { // with HTTP/1.1, it runs on this goroutine
 		stop()
 		address := fmt.Sprint(info.Conn.RemoteAddr())
-		server = address
+		conn = info.Conn
+		sent = time.Now()
 		if req.ContentLength > 0 {
 			return // an upload takes long without a response
 		}
@@ -90,10 +93,14 @@ func (t *Transport) send(req *http.Request) (*http.Response, error) {
 	ctx := httptrace.WithClientTrace(req.Context(), &httptrace.ClientTrace{GotConn: watch})
 	res, err := transport.RoundTrip(req.WithContext(ctx))
 	stop()
-	if err == nil {
-		t.servers.unanswered.Remove(server)
+	if err != nil || conn == nil {
+		return res, err
 	}
-	return res, err
+	t.servers.unanswered.Remove(fmt.Sprint(conn.RemoteAddr()))
+	if req.ContentLength == 0 {
+		t.observePath(req, conn, time.Since(sent))
+	}
+	return res, nil
 }
 
 // Exact returns a body that yields exactly n bytes of body or an error other than io.EOF.

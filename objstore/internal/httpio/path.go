@@ -1,0 +1,56 @@
+package httpio
+
+import (
+	"net"
+	"net/http"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// observePath reports the round trips of conn, on which the response to req has taken the given time.
+func (t *Transport) observePath(req *http.Request, conn net.Conn, response time.Duration) {
+	sample := objstore.PathSample{Host: req.URL.Host, Shortest: response, Smoothed: response, Response: response}
+	if !t.usesProxy(req) { // otherwise TCP knows only the way to the proxy, and the response is the best estimate
+		info := tcpInfo(conn)
+		if info == nil {
+			return
+		}
+		sample.Smoothed = time.Duration(info.Rtt) * time.Microsecond
+		sample.Shortest = min(sample.Smoothed, time.Duration(info.Min_rtt)*time.Microsecond)
+	}
+	objstore.ObservePath(req.Context(), sample)
+}
+
+func (t *Transport) usesProxy(req *http.Request) bool {
+	if t.Proxy == nil {
+		return false
+	}
+	proxy, _ := t.Proxy(req) // an error would have failed the request
+	return proxy != nil
+}
+
+// tcpInfo returns the kernel's measurements of conn, or nil if there are none; see tcp(7).
+func tcpInfo(conn net.Conn) (info *unix.TCPInfo) {
+	if session, ok := conn.(tlsConn); ok {
+		conn = session.Conn
+	}
+	socket, ok := conn.(syscall.Conn)
+	if !ok {
+		return nil
+	}
+	raw, err := socket.SyscallConn()
+	if err != nil {
+		return nil
+	}
+	_ = raw.Control(func(fd uintptr) { // fails if the connection is closed
+		got, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
+		if err == nil && got.Rtt > 0 {
+			info = got
+		}
+	})
+	return info
+}
