@@ -73,6 +73,9 @@ type Config struct {
 	// another node.
 	OriginUnreachable func(objstore.Bucket) bool
 
+	// OriginPath returns the state of the network between this node and a bucket. It must not block.
+	OriginPath func(objstore.Bucket) objstore.Path
+
 	// CountStall tracks how many fetches and opens are blocked on disk writes. It is called with delta 1 when such a
 	// wait begins, and with -1 when the wait ends. id is the object that is being written.
 	CountStall func(id chunk.ObjectID, delta int64)
@@ -114,6 +117,9 @@ func (c *Config) setDefaults() {
 	}
 	if c.OriginUnreachable == nil {
 		c.OriginUnreachable = func(objstore.Bucket) bool { return false }
+	}
+	if c.OriginPath == nil {
+		c.OriginPath = func(objstore.Bucket) objstore.Path { return objstore.Path{} }
 	}
 	if c.CountStall == nil {
 		c.CountStall = func(chunk.ObjectID, int64) {}

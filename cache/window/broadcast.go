@@ -18,6 +18,7 @@ const (
 // A broadcastPath is what a node knows about the way of a broadcast's chunks.
 type broadcastPath struct {
 	relays     int           // other nodes that take turns
+	minChunks  int64         // in flight, for a distant origin
 	rate       float64       // chunks per second that arrive
 	capacity   float64       // chunks per second that the link could carry
 	originTime time.Duration // that a chunk may take to reach its owner
@@ -30,6 +31,7 @@ func relayTurns(relays int) int64 { return int64(max(MinRequests, min(relays*rel
 // reader they may be. docs/design/broadcast.md explains the rule.
 func broadcastChunks(p broadcastPath) (inFlight, ahead int64) {
 	turns := min(relayTurns(p.relays), max(MinRequests, int64(p.capacity*maxTurnsTime.Seconds())))
+	turns = max(turns, p.minChunks)
 	covering := func(d time.Duration) int64 {
 		return max(turns, int64(p.rate*min(d, maxOriginTime).Seconds()))
 	}

@@ -5,6 +5,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -276,6 +277,44 @@ func TestBandwidth(t *testing.T) {
 		}
 		if got := s.Conditions(s.now).Bandwidth; got < link*2/3 || got > link*3/2 {
 			t.Errorf("estimated %.3g bytes/s on a link of %.3g", got, link)
+		}
+	}
+}
+
+// Neither a crowd of readers nor a queue that has drained may keep the requests of a single reader whole.
+func TestOnlyAPresentQueueKeepsRequestsWhole(t *testing.T) {
+	s := simulation{Window: New(geometry), now: time.Unix(0, 0)}
+	s.transfer(path{16e6, 2e6, 50 * time.Millisecond}, 32*chunkBytes)
+	for _, queue := range []time.Duration{0, time.Second, 0} {
+		s.SetPath(s.now, objstore.Path{Queue: queue})
+		if whole := s.Conditions(s.now).RequestBytes == chunkBytes; whole != (queue > 0) {
+			t.Errorf("with a queue of %v, whole is %t", queue, whole)
+		}
+	}
+}
+
+func TestOnlyAFreeDistantPathGetsMoreRequests(t *testing.T) {
+	const far = 70 * time.Millisecond
+	for _, tt := range []struct {
+		path objstore.Path
+		link float64
+		want int64
+	}{
+		{objstore.Path{RoundTrip: far}, 100e6, maxDistantRequests},
+		{objstore.Path{RoundTrip: far}, 0.5e6, 0},
+		{objstore.Path{RoundTrip: far, Queue: time.Second}, 100e6, 0},
+		{objstore.Path{RoundTrip: time.Millisecond}, 100e6, 0},
+	} {
+		s := simulation{Window: New(geometry), now: time.Unix(0, 0)}
+		s.transfer(path{tt.link, 80e6, far}, 16*chunkBytes)
+		s.SetPath(s.now, tt.path)
+		if got := s.distantRequests(); max(got, MinRequests) != max(tt.want, MinRequests) {
+			t.Errorf("%+v: %d requests", tt, got)
+		}
+		relayed := s.Open(s.now, true)
+		s.Observe(&relayed, s.now, chunk.Block{Data: data, Route: chunk.RouteRelay, Relays: 2})
+		if got, want := s.Conditions(s.now).RelayTurns, 2*tt.want; got < want {
+			t.Errorf("%+v: %d chunks of a broadcast, want %d", tt, got, want)
 		}
 	}
 }

@@ -301,6 +301,7 @@ func (n *Node) buildCache() (err error) {
 		CountStall:        func(id chunk.ObjectID, delta int64) { n.disks.DirFor(id).Stats().Stalled.Add(delta) },
 		MayBypass:         n.mayBypassCache,
 		OriginUnreachable: n.origins.Health().Unreachable,
+		OriginPath:        n.origins.Path,
 		ProgressTimeout:   time.Duration(n.cfg.OriginTimeout),
 		Logger:            n.log,
 	})

@@ -20,6 +20,11 @@ type Conditions struct {
 	TransferTime time.Duration
 	// Requests is how many readahead requests the node may have in flight.
 	Requests int64
+	// Distant reports a long round trip to the bucket, which makes the speed of responses very unequal. Full can then
+	// be true of an idle link.
+	Distant bool
+	// Congested reports that packets to or from the bucket have recently waited in a long queue.
+	Congested bool
 	// RelayRequests and RelayTurns bound the readahead while many nodes read the object through relays. RelayRequests
 	// is the upper bound and RelayTurns the lower bound, in units of RequestBytes. Both are 0 unless relays are in use.
 	RelayRequests, RelayTurns int64

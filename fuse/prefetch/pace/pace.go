@@ -22,56 +22,85 @@ const (
 	LoaderBurst = 4 << 20
 	// maxSpeedup bounds how much faster a reader is assumed to be if it no longer has to wait.
 	maxSpeedup = 32
+
+	// longHorizon spans the pauses and bursts in which a reader gets the data of a distant bucket.
+	longHorizon = 4 * time.Second
+	// A backlog is backlogGain times the bytes of that horizon, or eight seconds of reading. The only reader of a mount
+	// delays no other, and gets soleBacklogGain, with which it has enough connections after its first few MiB.
+	backlogGain     = 2
+	soleBacklogGain = 16
+	// maxBacklogBytes keeps 250 MB/s flowing while one response takes four seconds.
+	maxBacklogBytes = 1 << 30
+	// congestedBacklogBytes is four chunks, which keep a full link busy.
+	congestedBacklogBytes = 32 << 20
 )
 
-// A Meter measures the speed of a reader. It keeps running totals of bytes and time, which decay exponentially with the
-// horizon as the time constant. For a steady reader, the byte total thus equals the bytes read in one horizon. The zero
-// value is ready to use.
+// A Meter measures the speed of a reader. The zero value is ready to use.
 type Meter struct {
+	recent totals // over [chunk.Conditions.Horizon], without the waits on a full link
+	long   totals // over longHorizon
+}
+
+// totals are running sums that decay exponentially, with a horizon as the time constant. For a steady reader, the byte
+// total thus equals the bytes read in one horizon.
+type totals struct {
 	updated time.Time
 	waitEnd time.Time
 	bytes   float64
 	elapsed float64 // in horizons; approaches 1
-	waiting float64 // the part of elapsed in which more requests would have helped
+	waiting float64 // part of elapsed
 }
 
 // weight returns the share of a faded sum that the latest period of length d has.
 func weight(d, horizon time.Duration) float64 { return 1 - math.Exp(-float64(d)/float64(horizon)) }
 
-func (m *Meter) advance(now time.Time, horizon time.Duration) {
-	if m.updated.IsZero() {
-		m.updated = now
+func (t *totals) advance(now time.Time, horizon time.Duration) {
+	if t.updated.IsZero() {
+		t.updated = now
 	}
-	if !now.After(m.updated) {
+	if !now.After(t.updated) {
 		return
 	}
-	latest := weight(now.Sub(m.updated), horizon)
-	m.bytes *= 1 - latest
-	m.waiting *= 1 - latest
-	m.elapsed = m.elapsed*(1-latest) + latest
-	m.updated = now
+	latest := weight(now.Sub(t.updated), horizon)
+	t.bytes *= 1 - latest
+	t.waiting *= 1 - latest
+	t.elapsed = t.elapsed*(1-latest) + latest
+	t.updated = now
+}
+
+func (t *totals) addWait(start, now time.Time, horizon time.Duration) {
+	if now.After(t.waitEnd) {
+		t.waiting = min(t.elapsed, t.waiting+weight(min(now.Sub(start), now.Sub(t.waitEnd)), horizon))
+		t.waitEnd = now
+	}
+}
+
+func (t *totals) mostlyWaiting() bool { return t.waiting > t.elapsed/2 }
+
+func (m *Meter) advance(now time.Time, c chunk.Conditions) {
+	m.recent.advance(now, c.Horizon)
+	m.long.advance(now, longHorizon)
 }
 
 // Consume records that the reader has advanced by n bytes. c.Horizon must be positive.
 func (m *Meter) Consume(now time.Time, n int64, c chunk.Conditions) {
-	m.advance(now, c.Horizon)
-	m.bytes += float64(n)
+	m.advance(now, c)
+	m.recent.bytes += float64(n)
+	m.long.bytes += float64(n)
 }
 
-// Wait records that a read was blocked from start until now. Overlapping waits are counted once. A wait on a saturated
-// link is not counted, because fetching further ahead would only lengthen the wait.
+// Wait records that a read was blocked from start until now. Overlapping waits are counted once.
 func (m *Meter) Wait(start, now time.Time, c chunk.Conditions) {
-	m.advance(now, c.Horizon)
-	if c.Full || !now.After(m.waitEnd) {
-		return
+	m.advance(now, c)
+	m.long.addWait(start, now, longHorizon)
+	if !c.Full {
+		m.recent.addWait(start, now, c.Horizon)
 	}
-	m.waiting = min(m.elapsed, m.waiting+weight(min(now.Sub(start), now.Sub(m.waitEnd)), c.Horizon))
-	m.waitEnd = now
 }
 
 // Starved reports whether the reader has recently spent more than half of its time waiting for data. Waits on a
-// saturated link are not counted.
-func (m *Meter) Starved() bool { return m.waiting > m.elapsed/2 }
+// saturated link are not counted, because fetching further ahead would only lengthen them.
+func (m *Meter) Starved() bool { return m.recent.mostlyWaiting() }
 
 // Distance returns how many bytes to request ahead of the reader. This is normally [MinBytes] plus the bytes consumed
 // in the last horizon.
@@ -81,14 +110,34 @@ func (m *Meter) Starved() bool { return m.waiting > m.elapsed/2 }
 // would have consumed without waiting. In both cases, burstBytes is first subtracted from the bytes consumed, so that a
 // short burst has no effect; see [LoaderBurst].
 func (m *Meter) Distance(c chunk.Conditions, burstBytes int64) int64 {
-	sustained := m.bytes - float64(burstBytes)
+	sustained := m.recent.bytes - float64(burstBytes)
 	duringTransfer := int64(sustained * float64(c.TransferTime) / float64(c.Horizon))
-	distance := int64(m.bytes) + max(0, duringTransfer-c.RequestBytes)
+	distance := int64(m.recent.bytes) + max(0, duringTransfer-c.RequestBytes)
 	if m.Starved() {
-		working := max(m.elapsed-m.waiting, 1.0/maxSpeedup)
+		working := max(m.recent.elapsed-m.recent.waiting, 1.0/maxSpeedup)
 		distance = max(distance, int64(sustained/working))
 	}
 	return MinBytes + distance
+}
+
+// Backlog returns how many bytes to request ahead of a reader that has mostly waited for a distant bucket, and 0 for
+// any other. The reader needs its bytes in order, so the other connections can work during one slow response only if
+// they are far ahead. sole says that the reader is the only one of its mount. The result may exceed [Limit].
+func (m *Meter) Backlog(c chunk.Conditions, sole bool) int64 {
+	if !c.Distant || !m.long.mostlyWaiting() {
+		return 0
+	}
+	limit := max(maxBacklogBytes, 2*Limit(c))
+	if c.Congested {
+		limit = congestedBacklogBytes
+	}
+	switch {
+	case sole:
+		return min(limit, int64(soleBacklogGain*m.long.bytes))
+	case c.Congested:
+		return 0 // the readers fill the link together
+	}
+	return min(limit, int64(backlogGain*m.long.bytes))
 }
 
 // Limit returns the largest useful lookahead, in bytes. It is twice the number of bytes that the node may have in

@@ -6,6 +6,8 @@ import (
 	"math/rand/v2"
 	"testing"
 	"time"
+
+	"github.com/shardwell/shardwell/objstore"
 )
 
 var seeds = flag.Uint64("seeds", 20, "generated cases per test")
@@ -95,30 +97,61 @@ func TestFastReaderFillsTheLink(t *testing.T) {
 }
 
 // The job is that of the training benchmark, which has 144 chunks. Each time is that of a node which always splits slow
-// requests, plus 2%, or 7% if both limits apply. Where whole requests only just fail to fill the link, the model misses
-// that bound; see docs/design/read-path.md.
-func TestRequestsAreSplitOnlyIfThatHelps(t *testing.T) {
+// requests, plus 2%, or 7% if both limits apply. Without a queue, a node cannot tell a limit on the total from one on
+// each response, and splits for both.
+func TestRequestsAreSplitUnlessTheLinkIsCongested(t *testing.T) {
+	const queue = 300 * time.Millisecond
 	for _, c := range []struct {
 		link, stream float64
+		queue        time.Duration
 		maxGets      int
 		maxSeconds   float64
 	}{
-		{20e6, 80e6, 220, 51 * 1.02},
-		{40e6, 80e6, 220, 26.5 * 1.02},
-		{10e9, 6e6, 904, 12.9 * 1.02},
-		{10e9, 2e6, 904, 17.2 * 1.02},
-		{40e6, 6e6, 904, 25.9 * 1.07},
-		{100e6, 6e6, 904, 13.7 * 1.07},
-		{100e6, 2e6, 904, 18.4 * 1.07},
+		{20e6, 80e6, queue, 220, 51 * 1.02},
+		{40e6, 80e6, queue, 220, 26.5 * 1.02},
+		{20e6, 80e6, 0, 904, 51 * 1.02},
+		{40e6, 80e6, 0, 904, 26.5 * 1.02},
+		{10e9, 6e6, queue, 904, 12.9 * 1.02},
+		{10e9, 2e6, queue, 904, 17.2 * 1.02},
+		{40e6, 6e6, 0, 904, 25.9 * 1.07},
+		{100e6, 6e6, 0, 904, 13.7 * 1.07},
+		{100e6, 2e6, 0, 904, 18.4 * 1.07},
 	} {
 		j := job{
-			origin: origin{c.link, c.stream, 50 * time.Millisecond}, nodes: 4, workers: 2,
+			origin: origin{c.link, c.stream, 50 * time.Millisecond}, path: objstore.Path{Queue: c.queue}, nodes: 4, workers: 2,
 			shards: 6, shardBlocks: 80, batchBlocks: 8, step: 100 * time.Millisecond, parseRate: 300e6,
 		}
 		got := j.run(paced, 1)
 		t.Logf("%+v: %d requests in %v", c, got.gets, got.took)
 		if got.gets > c.maxGets || got.took.Seconds() > c.maxSeconds {
 			t.Errorf("%+v: over the limit", c)
+		}
+	}
+}
+
+// Many restores behind one distant link finish as soon as it allows. Even if no queue shows that it is full, each
+// response gets a block within a fraction of the origin timeout.
+func TestManyRestoresShareADistantLink(t *testing.T) {
+	const roundTrip, blocks = 70 * time.Millisecond, 128
+	for _, c := range []struct {
+		nodes int
+		link  float64
+	}{{8, 12.5e6}, {8, 1.25e6}, {1000, 1.25e9}} {
+		if c.nodes > 8 && testing.Short() {
+			break
+		}
+		for _, queue := range []time.Duration{0, time.Second} {
+			j := job{
+				origin: origin{c.link, 20e6, roundTrip}, path: objstore.Path{RoundTrip: roundTrip, Queue: queue},
+				nodes: c.nodes, workers: 1, shards: 1, shardBlocks: blocks, batchBlocks: blocks, parseRate: 1e9,
+			}
+			got := j.run(restoring, 1)
+			overLink := got.took.Seconds() * c.link / float64(c.nodes*blocks*blockBytes)
+			blockTime := seconds(float64(got.peakRequests) * blockBytes / c.link)
+			t.Logf("%+v, queue %v: %.2f of the link's time, and up to %v for a block", c, queue, overLink, blockTime)
+			if overLink > 1.05 || blockTime > 30*time.Second {
+				t.Error("want at most 1.05 and 30 s")
+			}
 		}
 	}
 }

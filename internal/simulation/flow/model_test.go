@@ -7,6 +7,7 @@ import (
 
 	"github.com/shardwell/shardwell/cache/window"
 	"github.com/shardwell/shardwell/fuse/prefetch/pace"
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -29,8 +30,9 @@ type origin struct {
 // A job is a synchronous training job. In each step, every node takes a batch from its next worker.
 type job struct {
 	origin
-	nodes, workers      int // workers per node
-	shards, shardBlocks int // shards per worker
+	path                objstore.Path // that the nodes measure; it has its Queue only while the link is full
+	nodes, workers      int           // workers per node
+	shards, shardBlocks int           // shards per worker
 	batchBlocks         int
 	step                time.Duration
 	parseRate           float64 // bytes per second of a worker that does not wait
@@ -40,7 +42,8 @@ type job struct {
 type policy int
 
 const (
-	paced      policy = iota // the production rule
+	paced      policy = iota // the production rule for shards
+	restoring                // the production rule for other files
 	noCache                  // one request per shard, with a socket buffer
 	wholeShard               // every chunk at the first read
 )
@@ -90,9 +93,10 @@ type model struct {
 }
 
 type result struct {
-	took      time.Duration
-	gets      int
-	peakAhead int // blocks that one worker had requested and not read
+	took         time.Duration
+	gets         int
+	peakRequests int // in flight
+	peakAhead    int // blocks that one worker had requested and not read
 }
 
 // run returns when the last step has ended.
@@ -164,10 +168,13 @@ func (m *model) startRead(w *worker) {
 	w.waitingSince = m.now
 	needed := shardEnd
 	w.wanted = max(w.wanted, w.reading)
-	if m.policy == paced {
+	if m.policy == paced || m.policy == restoring {
 		c := w.node.window.Conditions(m.now)
 		w.meter.Consume(m.now, readBlocks*blockBytes, c)
 		distance := min(w.meter.Distance(c, pace.LoaderBurst), pace.Limit(c))
+		if m.policy == restoring {
+			distance = max(distance, w.meter.Backlog(c, m.workers == 1))
+		}
 		end := c.RequestEnd(int64(offset+readBlocks)*blockBytes + distance)
 		w.wanted = max(w.wanted, min(shardEnd, shardStart+int(end/blockBytes)))
 		needed = w.reading
@@ -188,7 +195,7 @@ func (m *model) dispatch(n *node) {
 				best = w
 			}
 		}
-		if best == nil || n.inFlight >= n.window.Blocks() {
+		if best == nil || n.inFlight >= n.window.MaxBlocks() {
 			return
 		}
 		m.send(best)
@@ -197,19 +204,24 @@ func (m *model) dispatch(n *node) {
 
 func (m *model) send(w *worker) {
 	n := w.node
-	size := map[policy]int{
-		paced: int(n.window.RequestBlocks()), noCache: m.shardBlocks, wholeShard: int(geometry.BlocksPerChunk()),
-	}[m.policy]
+	size := int(n.window.RequestBlocks())
+	switch m.policy {
+	case noCache:
+		size = m.shardBlocks
+	case wholeShard:
+		size = int(geometry.BlocksPerChunk())
+	case paced, restoring:
+	}
 	end := min(w.wanted, w.requested+size-w.requested%m.shardBlocks%size)
 	latency := seconds(m.latency.Seconds() * (0.8 + 0.4*m.random.Float64()))
 	r := &request{worker: w, next: w.requested, end: end, firstByte: m.now.Add(latency)}
 	r.stream = n.window.Open(m.now, true)
-	r.stream.Object = chunk.ObjectID{byte(slices.Index(n.workers, w))}
 	r.charge = n.window.Charge(uint32(end - w.requested))
 	n.inFlight += r.charge
 	w.requested = end
 	m.gets++
 	m.requests = append(m.requests, r)
+	m.peakRequests = max(m.peakRequests, len(m.requests))
 	m.peakAhead = max(m.peakAhead, w.requested-w.read)
 }
 
@@ -226,6 +238,10 @@ func (m *model) transfer() {
 		}
 	}
 	share := min(m.stream, m.link/flowing) * m.tick.Seconds()
+	path := m.path
+	if flowing*m.stream <= m.link {
+		path.Queue = 0
+	}
 	m.requests = slices.DeleteFunc(m.requests, func(r *request) bool {
 		n := r.worker.node
 		if m.flows(r) {
@@ -235,6 +251,9 @@ func (m *model) transfer() {
 			r.worker.arrived[r.next] = true
 			r.next++
 			r.stream.Direct = true
+			if r.stream.IsNew() {
+				n.window.SetPath(m.now, path)
+			}
 			n.window.Observe(&r.stream, m.now, block)
 		}
 		if r.next < r.end {

@@ -1,0 +1,63 @@
+package window
+
+// This file adapts the window to a distant bucket. There, the speed of a response says little about the link. It varies
+// tenfold with the age of the connection and with its latest lost packet, so most responses look slowed beside the
+// best. The delay in the link's queue tells a full link from a lossy one instead.
+
+import (
+	"time"
+
+	"github.com/shardwell/shardwell/objstore"
+)
+
+const (
+	// minDistance is the round trip from which a bucket is distant. Within a region, it is 2 ms at most.
+	minDistance = 10 * time.Millisecond
+	// maxQueue is the queueing delay above which a path is congested. A shorter queue hardly delays other requests.
+	maxQueue = 100 * time.Millisecond
+	// congestionTTL spans the pause in which a queue drains after it has overflowed.
+	congestionTTL = 10 * time.Second
+
+	// maxDistantRequests leaves a margin over the 10 connections of boto3 for the round trip between two requests.
+	maxDistantRequests = 16
+	// maxDistantTime bounds the time in which those requests arrive, so that many nodes cannot flood a slow link.
+	maxDistantTime = 4 * time.Second
+)
+
+// SetPath records the state of the network between this node and the bucket at time now.
+func (w *Window) SetPath(now time.Time, p objstore.Path) {
+	w.path = p
+	if p.Queue > maxQueue {
+		w.congestedAt = now
+	}
+}
+
+// isLinkLimited reports whether the responses of s are slow because they share a link. Splitting them is then useless.
+func (w *Window) isLinkLimited(s *source) bool { return s.split && w.path.Queue > maxQueue }
+
+// isDistant reports whether the next request may go to a distant bucket, from this node or from a peer.
+func (w *Window) isDistant() bool {
+	return w.path.RoundTrip >= minDistance && w.slowest() == &w.uncached
+}
+
+func (w *Window) wasCongested() bool { return w.lastBlock.Sub(w.congestedAt) < congestionTTL }
+
+// distantRequests returns how many requests to keep in flight however slow the responses are. It is 0 unless the bucket
+// is distant and the path is free.
+func (w *Window) distantRequests() int64 {
+	if !w.isDistant() || w.wasCongested() {
+		return 0
+	}
+	arriving := int64(w.totalRate * maxDistantTime.Seconds())
+	return min(maxDistantRequests, arriving/int64(w.uncached.bodyBlocks()))
+}
+
+// distantTurns is like distantRequests for a broadcast. Its chunks are not split, so it takes twice as many to bridge a
+// slow one.
+func (w *Window) distantTurns() int64 { return 2 * w.distantRequests() }
+
+// MaxBlocks is like [Window.Blocks], but allows for a distant bucket. The excess is only for work that is already
+// queued: a caller that decides how much to queue uses Blocks.
+func (w *Window) MaxBlocks() int64 {
+	return max(w.Blocks(), w.distantRequests()*w.Charge(w.uncached.maxBlocks))
+}
