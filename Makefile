@@ -411,7 +411,7 @@ FILES_BASE = $(if $(filter files%,$(RUN)),$(abspath $(BASE_BIN)))
 # Neither do the datacenter groups, of which one round takes about an hour.
 SLOWED = $(filter datacenter% slowed%,$(RUN))
 bench: BASE ?= 5099318b
-bench: e2e-setup ## Other groups: RUN=broadcast, checkpoint, datacenter, faults, files, loaders, records, rivals, sizing or slowedFaults (needs micromamba)
+bench: e2e-setup ## Other groups: RUN=broadcast, checkpoint, datacenter, distant, faults, files, loaders, records, rivals, sizing or slowedFaults (needs micromamba)
 	$(if $(FILES_BASE),$(MAKE) $(FILES_BASE),$(if $(SLOWED),,./e2e/frameworks/setup && ./e2e/baselines/setup))
 	$(BENCH) '^$(or $(RUN),$(error RUN must name a benchmark group, such as RUN=broadcast))' \
 		$(addprefix -files-base=,$(FILES_BASE))
