@@ -31,7 +31,8 @@ type pathMeter struct {
 	mu     sync.Mutex
 	path   Path
 	host   string
-	idleAt time.Time // when path.RoundTrip was measured
+	idleAt time.Time     // when path.RoundTrip was measured
+	latest time.Duration // Smoothed of the previous sample
 }
 
 func (m *pathMeter) observe(now time.Time, s PathSample) {
@@ -45,9 +46,10 @@ func (m *pathMeter) observe(now time.Time, s PathSample) {
 		m.path.RoundTrip = s.Shortest
 		m.idleAt = now
 	}
-	// TCP takes one sample for each request, so an old connection lags behind in both directions. The estimate
-	// therefore fades slowly, but never exceeds what this response can have waited.
-	queue := max(m.path.Queue*3/4, s.Smoothed-m.path.RoundTrip)
+	// One late packet is no queue, so two responses must agree. TCP takes one sample for each request, so an old
+	// connection lags behind. The estimate therefore fades slowly, but never exceeds what this response has waited.
+	queue := max(m.path.Queue*3/4, min(s.Smoothed, m.latest)-m.path.RoundTrip)
+	m.latest = s.Smoothed
 	m.path.Queue = max(0, min(queue, s.Response-m.path.RoundTrip))
 }
 

@@ -36,7 +36,8 @@ func TestPath(t *testing.T) {
 			roundTrip, queue             time.Duration
 		}{
 			{"slow server", 0, "a", 70, 70, 900, 70, 0},
-			{"new connection in a queue", 0, "a", 470, 470, 500, 70, 400},
+			{"one late packet", 0, "a", 470, 470, 500, 70, 0},
+			{"new connections in a queue", 0, "a", 470, 470, 500, 70, 400},
 			{"old connection that lags", 0, "a", 70, 120, 500, 70, 300},
 			{"queue drained", 0, "a", 470, 420, 90, 70, 20},
 			{"longer route", time.Hour, "a", 200, 200, 200, 200, 0},

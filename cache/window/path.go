@@ -18,6 +18,8 @@ const (
 	// congestionTTL spans the pause in which a queue drains after it has overflowed.
 	congestionTTL = 10 * time.Second
 
+	// meanTime spans several round trips, and so the pause and the burst that a lost packet causes.
+	meanTime = 1500 * time.Millisecond
 	// maxDistantRequests leaves a margin over the 10 connections of boto3 for the round trip between two requests.
 	maxDistantRequests = 16
 	// maxDistantTime bounds the time in which those requests arrive, so that many nodes cannot flood a slow link.
@@ -27,6 +29,7 @@ const (
 // SetPath records the state of the network between this node and the bucket at time now.
 func (w *Window) SetPath(now time.Time, p objstore.Path) {
 	w.path = p
+	w.uncached.distant = p.RoundTrip >= minDistance
 	if p.Queue > maxQueue {
 		w.congestedAt = now
 	}
@@ -36,9 +39,7 @@ func (w *Window) SetPath(now time.Time, p objstore.Path) {
 func (w *Window) isLinkLimited(s *source) bool { return s.split && w.path.Queue > maxQueue }
 
 // isDistant reports whether the next request may go to a distant bucket, from this node or from a peer.
-func (w *Window) isDistant() bool {
-	return w.path.RoundTrip >= minDistance && w.slowest() == &w.uncached
-}
+func (w *Window) isDistant() bool { return w.slowest().distant }
 
 func (w *Window) wasCongested() bool { return w.lastBlock.Sub(w.congestedAt) < congestionTTL }
 
@@ -48,7 +49,7 @@ func (w *Window) distantRequests() int64 {
 	if !w.isDistant() || w.wasCongested() {
 		return 0
 	}
-	arriving := int64(w.totalRate * maxDistantTime.Seconds())
+	arriving := int64(w.meanRate * maxDistantTime.Seconds())
 	return min(maxDistantRequests, arriving/int64(w.uncached.bodyBlocks()))
 }
 
@@ -60,4 +61,11 @@ func (w *Window) distantTurns() int64 { return 2 * w.distantRequests() }
 // queued: a caller that decides how much to queue uses Blocks.
 func (w *Window) MaxBlocks() int64 {
 	return max(w.Blocks(), w.distantRequests()*w.Charge(w.uncached.maxBlocks))
+}
+
+// PrefersWhole reports whether the first chunk of a queued range of the given blocks should take one request, however
+// slow responses are. Each part would cost a distant connection a round trip, and the rest of a long range keeps the
+// other connections busy anyway.
+func (w *Window) PrefersWhole(blocks uint32) bool {
+	return w.isDistant() && blocks >= maxDistantRequests*w.uncached.maxBlocks
 }

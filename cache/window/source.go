@@ -34,6 +34,7 @@ type source struct {
 	interval best // between later blocks
 	direct   best // like interval, but averaged over whole responses that pass through no peer
 	split    bool // see maxChunkTime
+	distant  bool // see minDistance
 }
 
 // bodyBlocks returns the largest fraction of a chunk that a response delivers in maxBodyTime.
@@ -97,7 +98,12 @@ func (s *source) measureSpeed(r *Stream) {
 		// A burst from a socket buffer, or from a peer that combines several responses, must not end the split.
 		interval = max(interval, s.direct.value)
 	}
-	s.interval.add(r.last, interval, r.quiet || s.exceedsQueue(interval))
+	credible := r.quiet || s.exceedsQueue(interval)
+	if s.distant && !credible {
+		// Some distant response is always very slow. Judging by those alone would enlarge the window again and again.
+		s.interval.runnerUp = 0
+	}
+	s.interval.add(r.last, interval, credible)
 	s.updateSplit()
 }
 

@@ -26,13 +26,11 @@ const (
 	// longHorizon spans the pauses and bursts in which a reader gets the data of a distant bucket.
 	longHorizon = 4 * time.Second
 	// A backlog is backlogGain times the bytes of that horizon, or eight seconds of reading. The only reader of a mount
-	// delays no other, and gets soleBacklogGain, with which it has enough connections after its first few MiB.
-	backlogGain     = 2
+	// gets soleBacklogGain on a free path, so that it has enough connections after its first few MiB.
+	backlogGain     = 2.0
 	soleBacklogGain = 16
 	// maxBacklogBytes keeps 250 MB/s flowing while one response takes four seconds.
 	maxBacklogBytes = 1 << 30
-	// congestedBacklogBytes is four chunks, which keep a full link busy.
-	congestedBacklogBytes = 32 << 20
 )
 
 // A Meter measures the speed of a reader. The zero value is ready to use.
@@ -127,17 +125,14 @@ func (m *Meter) Backlog(c chunk.Conditions, sole bool) int64 {
 	if !c.Distant || !m.long.mostlyWaiting() {
 		return 0
 	}
-	limit := max(maxBacklogBytes, 2*Limit(c))
-	if c.Congested {
-		limit = congestedBacklogBytes
-	}
+	gain := backlogGain
 	switch {
-	case sole:
-		return min(limit, int64(soleBacklogGain*m.long.bytes))
-	case c.Congested:
+	case c.Congested && !sole:
 		return 0 // the readers fill the link together
+	case !c.Congested && sole:
+		gain = soleBacklogGain
 	}
-	return min(limit, int64(backlogGain*m.long.bytes))
+	return min(int64(gain*m.long.bytes), max(maxBacklogBytes, 2*Limit(c)))
 }
 
 // Limit returns the largest useful lookahead, in bytes. It is twice the number of bytes that the node may have in
