@@ -369,10 +369,6 @@ e2e-controller: ## Test Datasets against a real API server (needs micromamba)
 
 ##@ Benchmarks (one JSON line per measure; BENCH_FLAGS="-rounds 1" shortens most)
 
-bench-training: e2e-setup ## The trial's job, real loaders, a capped restore and column queries (needs micromamba)
-	./e2e/frameworks/setup && ./e2e/baselines/setup
-	$(E2E_GO) -C e2e run ./bench -rounds 3 -run '^training' $(BENCH_FLAGS)
-
 bench-page: e2e-setup ## Measure and publish the main figures, or PARTS of e2e/plot/measure (needs micromamba)
 	./e2e/frameworks/setup && ./e2e/baselines/setup
 	SHARDWELL_BIN=$(CURDIR)/bin/shardwell e2e/plot/measure $(or $(PARTS),summary)
@@ -398,21 +394,14 @@ bench-compare: e2e-setup ## The headline measures against BASE=COMMIT; MEASURE=r
 	$(E2E_GO) -C e2e run ./bench -rounds 3 -run '(?i)^compare$(subst _,,$(MEASURE))' \
 		-base $(abspath $(BASE_BIN)) $(COMPARE_FLAGS) $(BENCH_FLAGS)
 
-bench-security: e2e-setup ## The CPU cost of TLS, and the limits under attack
-	$(BENCH) '^security'
-
 bench-scale: e2e-setup ## Large clusters in virtual time, then real ones; NODES=N, MEASURE=shrink (needs 10 GiB of memory)
 	go test -C internal/simulation -tags simulation -timeout 120m -run 'TestScale/$(MEASURE)' \
 		-nodes $(or $(NODES),0) $(SCALE_FLAGS)
 	$(BENCH) '(?i)^scale$(firstword $(subst _, ,$(MEASURE)))' -scale-nodes $(or $(NODES),0)
 
-# The files groups need no frameworks, and compare CPU time with version 0.3.0.
-FILES_BASE = $(if $(filter files%,$(RUN)),$(abspath $(BASE_BIN)))
-# Neither do the datacenter groups, of which one round takes about an hour.
+# The files groups need no frameworks. Neither do the datacenter groups, of which one round takes about an hour.
 SLOWED = $(filter datacenter% slowed%,$(RUN))
-bench: BASE ?= 5099318b
-bench: e2e-setup ## Other groups: RUN=broadcast, checkpoint, datacenter, distant, faults, files, loaders, records, rivals, sizing or slowedFaults (needs micromamba)
-	$(if $(FILES_BASE),$(MAKE) $(FILES_BASE),$(if $(SLOWED),,./e2e/frameworks/setup && ./e2e/baselines/setup))
-	$(BENCH) '^$(or $(RUN),$(error RUN must name a benchmark group, such as RUN=broadcast))' \
-		$(addprefix -files-base=,$(FILES_BASE))
+bench: e2e-setup ## Other groups: RUN=broadcast, checkpoint, datacenter, distant, faults, files, records, rivals, sizing, slowedFaults or training (needs micromamba)
+	$(if $(SLOWED)$(filter files%,$(RUN)),,./e2e/frameworks/setup && ./e2e/baselines/setup)
+	$(BENCH) '^$(or $(RUN),$(error RUN must name a benchmark group, such as RUN=broadcast))'
 	$(if $(filter files,$(RUN)),go -C fuse/namespace test -timeout 120m -run TestEpochBills -full-size)

@@ -198,15 +198,14 @@ func (b *bench) compareLoader(s *loaderServer, config loaderCase) error {
 			c.Origin.SetProfile(b.loaders.profile(config.Milliseconds))
 			run := loaderRun{c, s, config, data, b.loaders.trace}
 			for rank := len(want); rank < config.Nodes; rank++ {
-				local, err := run.read("read", rank, data.Dir, loaderTimeout)
+				local, err := run.read(rank, data.Dir)
 				if err != nil {
 					return err
 				}
 				want = append(want, local)
 			}
-			var times loaderTimes
-			err := run.readMounts(&times, want)
-			t.record(name, times.Mount, "s", times.OriginRequests)
+			seconds, requests, err := run.readMounts(want)
+			t.record(name, seconds, "s", requests.String())
 			return err
 		})
 	})

@@ -122,7 +122,7 @@ func (s *sickCluster) afflict() error {
 
 // restoreBesideFault has all nodes read 128 chunks, and returns the result of the healthy ones and the share of
 // the file that the sick node owns. A capped origin has one link like those of the nodes.
-func (b *bench) restoreBesideFault(fault string, striped, capped bool) (result groupResult, owned float64, err error) {
+func (b *bench) restoreBesideFault(fault string, striped bool) (result groupResult, owned float64, err error) {
 	mbit := b.faults.mbit / 2
 	run := &groupRun{groupRestore: groupRestore{shards: 1, shardBytes: 128 << 20}}
 	store := origin.NewMemory()
@@ -130,9 +130,6 @@ func (b *bench) restoreBesideFault(fault string, striped, capped bool) (result g
 	opts := cluster.Options{Origin: origin.Options{Store: store}, Flags: []string{"--chunk-size", "1Mi"}}
 	if striped {
 		opts.Flags = append(opts.Flags, "--stripe-threshold", "16Mi")
-	}
-	if capped {
-		opts.OriginLink = cage.Link{RateMbit: mbit, QueueMS: broadcastQueueMS}
 	}
 	err = withSickNode(fault, mbit, opts, func(c *sickCluster) error {
 		shares, err := ownedShares(c.Cluster, run.key(0))
@@ -173,12 +170,12 @@ func (b *bench) faultsRestore() error {
 	for _, row := range rows {
 		striped := row != slowOwner
 		if _, ok := healthy[striped]; !ok {
-			healthy[striped], _, err = b.restoreBesideFault(healthyRow, striped, false)
+			healthy[striped], _, err = b.restoreBesideFault(healthyRow, striped)
 			if err != nil {
 				return err
 			}
 		}
-		sick, owned, err := b.restoreBesideFault(row, striped, false)
+		sick, owned, err := b.restoreBesideFault(row, striped)
 		if err != nil {
 			return fmt.Errorf("%s: %w", row, err)
 		}
@@ -187,22 +184,5 @@ func (b *bench) faultsRestore() error {
 		b.emit("sick_extra_origin_over_owned", []float64{(sick.OriginCopies - 1) / owned}, nil,
 			"%s, restore; target 1.1", row)
 	}
-	return nil
-}
-
-// faultsHealthy checks that full links and a capped origin make no healthy owner look slow. It runs twice -rounds.
-func (b *bench) faultsHealthy() error {
-	var results []groupResult
-	var most float64
-	for round := range 2 * b.rounds {
-		result, _, err := b.restoreBesideFault(healthyRow, round%2 == 0, true)
-		if err != nil {
-			return err
-		}
-		results = append(results, result)
-		most = max(most, result.OriginCopies)
-	}
-	b.emit("healthy_origin_copies", []float64{most}, results,
-		"the most of %d restores from a capped origin, striped and unstriped in turn; target 1.03", len(results))
 	return nil
 }

@@ -31,12 +31,10 @@ type fileOptions struct {
 	cases                string
 	cached               string
 	secondMBps           int
-	cpuBytes             int
-	base                 string
 }
 
 func (o *fileOptions) register() {
-	flag.IntVar(&o.count, "files", 12_800, "files in the dataset of filesEpochs and filesCPU")
+	flag.IntVar(&o.count, "files", 12_800, "files in the dataset of filesEpochs")
 	flag.IntVar(&o.perDir, "files-per-dir", 128, "files in each directory of a nested dataset")
 	flag.IntVar(&o.bytes, "files-bytes", 3000, "size of a file in filesEpochs and filesFullCache")
 	flag.IntVar(&o.rate, "files-rate", 600, "files that all nodes together read per second in filesEpochs")
@@ -47,19 +45,15 @@ func (o *fileOptions) register() {
 		"regular expression that selects among {node,tenant}/{1,3}/{nested,flat}/{walk,list}; . selects all 16")
 	flag.StringVar(&o.cached, "files-cached", "100000,400000", "numbers of cached files in filesFullCache")
 	flag.IntVar(&o.secondMBps, "files-second-mbps", 15, "MB/s at which filesFullCache reads the second dataset")
-	flag.IntVar(&o.cpuBytes, "files-cpu-bytes", 110_000, "size of a file in filesCPU")
-	flag.StringVar(&o.base, "files-base", "", "`path` of the build with which filesCPU compares this one")
 }
 
-// withCluster calls f with nodes of the given build on a syntheticStore.
-func (o *fileOptions) withCluster(build string, nodes int, f func(*cluster.Cluster) error) error {
-	if min(o.count, o.perDir, o.bytes, o.cpuBytes, o.rate, o.secondMBps) < 1 || max(o.bytes, o.cpuBytes) > 1<<20 {
+// withCluster calls f with nodes on a syntheticStore.
+func (o *fileOptions) withCluster(nodes int, f func(*cluster.Cluster) error) error {
+	if min(o.count, o.perDir, o.bytes, o.rate, o.secondMBps) < 1 || o.bytes > 1<<20 {
 		return errors.New("the -files options must be positive, and a file must not exceed 1 MiB")
 	}
 	return withFileStore(func(s *fileStore) error {
-		opts := loaderCluster(nodes, syntheticStore{s})
-		opts.Build = build
-		return with(opts, f)
+		return with(loaderCluster(nodes, syntheticStore{s}), f)
 	})
 }
 
@@ -197,7 +191,7 @@ func (b *bench) filesEpochs() error {
 	}
 	var results worstCases
 	for _, e := range cases {
-		err := b.files.withCluster("", e.nodes, func(c *cluster.Cluster) error {
+		err := b.files.withCluster(e.nodes, func(c *cluster.Cluster) error {
 			return e.measure(c, &b.files, &results)
 		})
 		if err != nil {
@@ -270,45 +264,4 @@ func (e epochCase) bill(requests origin.Requests, files int) caseResult {
 	lists := len(requests.Of(origin.OpList))
 	price := listPrice*float64(lists) + float64(len(requests)-lists)
 	return caseResult{e.String(), price / float64(files), fmt.Sprintf("%d files; %v", files, requests)}
-}
-
-// filesCPU measures the daemons' CPU time for a cached file: on its owner, and on both nodes if a peer reads it.
-func (b *bench) filesCPU() error {
-	set := fileSet{b.files.count, b.files.perDir, b.files.cpuBytes}
-	comparison := *b
-	comparison.base = b.files.base
-	return comparison.compare(func(t *trial) error {
-		return b.files.withCluster(t.build, 1, func(c *cluster.Cluster) error {
-			if err := set.warm(c.Nodes[0]); err != nil {
-				return err
-			}
-			if err := set.measureCPU(c, t, "files_local_cpu", c.Nodes[0]); err != nil {
-				return err
-			}
-			reader, err := c.AddNode("--no-owner")
-			if err := errors.Join(err, c.WaitMembers(2)); err != nil {
-				return err
-			}
-			return set.measureCPU(c, t, "files_peer_cpu", reader)
-		})
-	})
-}
-
-func (s fileSet) measureCPU(c *cluster.Cluster, t *trial, name string, reader *cluster.Node) error {
-	const readers = 8
-	const closeTime = 16 * time.Second // until a daemon has closed its idle cache files
-	mount, err := reader.Mount(s.uri(), "--consistency", "immutable")
-	if err != nil {
-		return err
-	}
-	if err := s.walk(mount); err != nil {
-		return err
-	}
-	time.Sleep(closeTime) // in a real dataset, a file is never still open from the previous epoch
-	c.Origin.Reset()
-	before, errBefore := cpuOf(c.Nodes...)
-	_, errRead := s.read([]string{mount}, s.shuffled(0, s.files), readers, 0)
-	after, errAfter := cpuOf(c.Nodes...)
-	t.record(name, (after-before).Seconds()*1000/float64(s.files), "ms", c.Origin.Requests().String())
-	return errors.Join(errBefore, errRead, errAfter)
 }

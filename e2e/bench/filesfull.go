@@ -30,7 +30,7 @@ func (b *bench) filesFullCache() error {
 		if err != nil || files < 10_000 {
 			return fmt.Errorf("-files-cached: %q is not a number of at least 10000", text)
 		}
-		err = b.files.withCluster("", 1, func(c *cluster.Cluster) error {
+		err = b.files.withCluster(1, func(c *cluster.Cluster) error {
 			f := fullCache{Cluster: c, node: c.Nodes[0], set: fileSet{files, 1000, b.files.bytes}, results: &results}
 			return f.measure(b.files.secondMBps)
 		})

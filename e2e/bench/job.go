@@ -128,23 +128,6 @@ func (r coldRestore) measure(build string) (p phase, err error) {
 	return p, err
 }
 
-// trainingRestore compares a restore with the time in which a capped origin sends one copy.
-func (b *bench) trainingRestore() error {
-	floor := float64(cappedRestore.bytes) / float64(cappedRestore.profile.TotalRate)
-	var rounds []phase
-	var samples []float64
-	for range b.rounds {
-		p, err := cappedRestore.measure("")
-		if err != nil {
-			return err
-		}
-		rounds = append(rounds, p)
-		samples = append(samples, p.Seconds/floor)
-	}
-	b.emit("capped_restore_over_floor", samples, rounds, "512 MiB, 3 nodes, 100 MB/s; target at most 1.15")
-	return nil
-}
-
 // compareJob measures the job's time, and the CPU time and peak memory of its daemons.
 func (b *bench) compareJob() error {
 	return withFileStore(func(s *fileStore) error {

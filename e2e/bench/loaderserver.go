@@ -35,7 +35,6 @@ type loaderJob struct {
 	Reader   string `json:"reader"`
 	MiB      int    `json:"mib"`
 	Root     string `json:"root"`
-	URL      string `json:"url"`
 	Endpoint string `json:"endpoint"`
 	NetNS    string `json:"netns"`
 	Rank     int    `json:"rank"`
@@ -150,12 +149,10 @@ func (s *loaderServer) call(job loaderJob, limit time.Duration, result any) erro
 
 // A loaderData is the dataset of one reader, served under the prefix loaderPrefix.
 type loaderData struct {
-	Dir   string // the local files
-	HasS3 bool   // the reader has a read_s3 function
+	Dir string // the local files
 
 	store *origin.Memory
 	files int
-	bytes int64
 }
 
 const loaderPrefix = "data"
@@ -176,7 +173,6 @@ func (s *loaderServer) dataset(reader string, mib int) (loaderData, error) {
 			return err
 		}
 		d.files++
-		d.bytes += int64(len(m.data))
 		d.store.PutReader(loaderPrefix+"/"+name, m, int64(len(m.data)), fmt.Sprintf("%032x", d.files))
 		return nil
 	})

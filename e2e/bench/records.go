@@ -9,7 +9,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 	"sync/atomic"
 	"time"
 
@@ -18,8 +17,6 @@ import (
 )
 
 const (
-	chunkBytes = 8 << 20
-
 	recordFiles    = 12
 	recordNodes    = 3
 	recordReaders  = 64 // per node
@@ -38,10 +35,8 @@ type recordsRun struct {
 
 func recordKey(file int) string { return fmt.Sprintf("records/part-%03d.rec", file) }
 
-// withRecords calls f once in each round. Each node has a cache of cacheSize, and the given flags.
-func (b *bench) withRecords(
-	nodes int, cacheSize string, fileBytes int64, f func(recordsRun) error, flags ...string,
-) error {
+// withRecords calls f once in each round. Each node has a cache of cacheSize.
+func (b *bench) withRecords(nodes int, cacheSize string, fileBytes int64, f func(recordsRun) error) error {
 	return withFileStore(func(s *fileStore) error {
 		for i := range recordFiles {
 			if err := s.addCheckpoint(recordKey(i), fileBytes); err != nil {
@@ -50,7 +45,6 @@ func (b *bench) withRecords(
 		}
 		opts := loaderCluster(nodes, s)
 		opts.CacheSize = cacheSize
-		opts.Flags = append(opts.Flags, flags...)
 		for range b.rounds {
 			err := with(opts, func(c *cluster.Cluster) error {
 				c.Origin.SetProfile(recordsProfile)
@@ -172,112 +166,4 @@ func (b *bench) recordsSparse() error {
 	b.emit("records_over_direct", rates, evidence, "records per second on three nodes; target at least 0.5")
 	b.emit("records_fetched_over_needed", fetched, nil, "after the first 2 s; target at most 1.2")
 	return nil
-}
-
-// recordsShuffle reads like Mosaic's StreamingDataset: each worker shuffles the samples of two shards at a time, and
-// opens the shard for each sample. The dataset has 1.5 times the size of the cache.
-func (b *bench) recordsShuffle() error {
-	const workers, shardsAtOnce, shardBytes = 2, 2, 64 << 20
-	var samples []float64
-	var evidence []string
-	err := b.withRecords(1, "500Mi", shardBytes, func(r recordsRun) error {
-		took, err := atOnce(workers, func(worker int) error {
-			rng := rand.New(rand.NewPCG(seed, uint64(worker)))
-			buf := make([]byte, sampleBytes)
-			for first := worker * shardsAtOnce; first < recordFiles; first += workers * shardsAtOnce {
-				for _, i := range rng.Perm(shardsAtOnce * (shardBytes / sampleBytes)) {
-					f, err := os.Open(filepath.Join(r.mounts[0], recordKey(first+i%shardsAtOnce)))
-					if err != nil {
-						return err
-					}
-					if err := errors.Join(r.check(f, buf, i/shardsAtOnce*sampleBytes), f.Close()); err != nil {
-						return err
-					}
-				}
-			}
-			return nil
-		})
-		gets := r.Origin.Requests().Of(origin.OpGet)
-		copies := float64(gets.Bytes()) / (recordFiles * shardBytes)
-		samples = append(samples, float64(len(gets))/(recordFiles*shardBytes/chunkBytes))
-		evidence = append(evidence, fmt.Sprintf("%.2f origin copies in %.1f s: %v", copies, took.Seconds(), gets))
-		return err
-	})
-	if err == nil {
-		b.emit("shard_shuffle_requests_per_chunk", samples, evidence, "target at most 4, at one origin copy")
-	}
-	return err
-}
-
-// recordsOpenShards has each worker keep two shards open and read all their samples in random order. The dataset has
-// almost three times the size of the cache. Once the cache is full, the open shards fit neither its relay reserve nor
-// the node's memory.
-func (b *bench) recordsOpenShards() error {
-	const workers, shardsAtOnce, shardBytes = 2, 2, 734 << 20 / recordFiles
-	var samples []float64
-	var evidence []string
-	err := b.withRecords(1, "256Mi", shardBytes, func(r recordsRun) error {
-		// Only bytes count, and a short latency saves minutes.
-		r.Origin.SetProfile(origin.Profile{Rate: recordsProfile.Rate, FirstByte: 5 * time.Millisecond})
-		took, err := atOnce(workers, func(worker int) (err error) {
-			rng := rand.New(rand.NewPCG(seed, uint64(worker)))
-			for first := worker * shardsAtOnce; err == nil && first < recordFiles; first += workers * shardsAtOnce {
-				err = r.readShuffled(rng, first, shardsAtOnce)
-			}
-			return err
-		})
-		gets := r.Origin.Requests().Of(origin.OpGet)
-		samples = append(samples, float64(gets.Bytes())/(recordFiles*shardBytes))
-		evidence = append(evidence, fmt.Sprintf("%.1f s: %v", took.Seconds(), gets))
-		return err
-	}, "--relay-reserve", "26Mi", "--memory", "512Mi")
-	if err == nil {
-		b.emit("shard_shuffle_copies", samples, evidence, "origin bytes over the dataset's size; target at most 1.2")
-	}
-	return err
-}
-
-// readShuffled opens count files, starting with the given one, and reads all their samples in random order.
-func (r recordsRun) readShuffled(rng *rand.Rand, first, count int) error {
-	var files []*os.File
-	for i := range count {
-		f, err := os.Open(filepath.Join(r.mounts[0], recordKey(first+i)))
-		if err != nil {
-			return err
-		}
-		defer f.Close()
-		files = append(files, f)
-	}
-	buf := make([]byte, sampleBytes)
-	for _, i := range rng.Perm(count * (len(r.data) / sampleBytes)) {
-		if err := r.check(files[i%count], buf, i/count*sampleBytes); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// trainingRequests counts the GET requests in the first epoch of the row cap40.
-func (b *bench) trainingRequests() error {
-	rows := trainingRows()
-	row := rows[slices.IndexFunc(rows, func(r trainingRow) bool { return r.name == "cap40" })]
-	chunks := row.shards() * ((row.shardMB*1e6 + chunkBytes - 1) / chunkBytes)
-	return withLoaderServer([]string{trainingWorkload}, func(s *loaderServer) error {
-		var samples []float64
-		var evidence []epochResult
-		for round := range b.rounds {
-			run := trainingRun{trainingCase: row.on(systemShardwell), round: round, server: s, trace: b.training.trace}
-			err := run.withNodes("", func() error {
-				epoch, err := run.epoch(1)
-				samples = append(samples, float64(len(run.cluster.Origin.Requests().Of(origin.OpGet)))/float64(chunks))
-				evidence = append(evidence, epoch)
-				return err
-			})
-			if err != nil {
-				return err
-			}
-		}
-		b.emit("first_epoch_requests_per_chunk", samples, evidence, "target at most 2, unless utilization suffers")
-		return nil
-	})
 }

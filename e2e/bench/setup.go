@@ -62,20 +62,6 @@ func until(f func() error) error {
 	}
 }
 
-// restartEmpty gives the node an empty cache and a fresh mount of uri.
-func restartEmpty(n *cluster.Node, uri string) (string, error) {
-	if err := n.Stop(); err != nil {
-		return "", err
-	}
-	if err := n.Wipe(); err != nil {
-		return "", err
-	}
-	if err := n.Start(); err != nil {
-		return "", err
-	}
-	return n.Mount(uri)
-}
-
 // cpuOf returns the total CPU time that nodes have used.
 func cpuOf(nodes ...*cluster.Node) (time.Duration, error) {
 	var sum time.Duration
@@ -88,9 +74,6 @@ func cpuOf(nodes ...*cluster.Node) (time.Duration, error) {
 	}
 	return sum, nil
 }
-
-// perGiB is seconds per GiB.
-func perGiB(d time.Duration, bytes int64) float64 { return d.Seconds() / (float64(bytes) / (1 << 30)) }
 
 // cloudProfile returns an S3-like origin with the given rate per response.
 func cloudProfile(mbps float64) origin.Profile {

@@ -39,7 +39,6 @@ class Job:
     reader: str
     mib: int
     root: str  # a mount or a local copy
-    url: str  # s3://BUCKET/PREFIX
     endpoint: str
     netns: str  # "" for that of the server
     rank: int

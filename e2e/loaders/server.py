@@ -1,4 +1,4 @@
-"""Runs the readers of `make bench RUN=loaders`: server.py SOCKET READER...
+"""Runs the readers of `make bench-compare MEASURE=loaders`: server.py SOCKET READER...
 
 Importing torch takes longer than most readers run, so the server imports everything once and
 forks for each connection. The child receives a Job as one line of JSON. It replies with its
@@ -8,9 +8,8 @@ A reader is a module in readers/ with these functions:
 
     generate(root, mib)  writes a dataset of about that size, or scaled in proportion to it
     read(job)            reads job.root and passes everything that it read to job.add
-    read_s3(job)         optional: the same with the library's own client, from job.url
 
-A READER named workloads.NAME belongs to `make bench-training`, and has actions of its own.
+A READER named workloads.NAME belongs to `make bench RUN=training`, and has actions of its own.
 """
 
 import gc
@@ -42,7 +41,7 @@ def generate(reader, job):
         reader.generate(root + ".tmp", job.mib)
         os.rename(root + ".tmp", root)
         os.sync()  # writeback would slow down the first measurement
-    return {"dir": root, "hasS3": hasattr(reader, "read_s3")}
+    return {"dir": root}
 
 
 def measure(read, job):

@@ -13,14 +13,6 @@ def generate(root, mib):
     pq.write_table(table, f"{root}/train.parquet", use_dictionary=False)
 
 
-def read_column(job, root):
-    for chunk in pq.read_table(f"{root}/train.parquet", columns=["c3"])[0].chunks:
-        job.add(chunk)
-
-
 def read(job):
-    read_column(job, job.root)
-
-
-def read_s3(job):
-    read_column(job, job.url)
+    for chunk in pq.read_table(f"{job.root}/train.parquet", columns=["c3"])[0].chunks:
+        job.add(chunk)

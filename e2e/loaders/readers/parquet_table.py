@@ -15,17 +15,9 @@ def generate(root, mib):
         pq.write_table(table, f"{root}/part-{part:05}.parquet", row_group_size=65536, use_dictionary=False)
 
 
-def read_table(job, root):
-    filesystem, path = pyarrow.fs.FileSystem.from_uri(root)
+def read(job):
+    filesystem, path = pyarrow.fs.FileSystem.from_uri(job.root)
     files = sorted(info.path for info in filesystem.get_file_info(pyarrow.fs.FileSelector(path)))
     for column in pq.read_table(job.share(files), filesystem=filesystem):
         for chunk in column.chunks:
             job.add(chunk)
-
-
-def read(job):
-    read_table(job, job.root)
-
-
-def read_s3(job):
-    read_table(job, job.url)

@@ -22,16 +22,8 @@ def generate(root, mib):
                 tar.addfile(member, io.BytesIO(random.bytes(member.size)))
 
 
-def read_shards(job, root):
-    shards = job.shuffled_share([f"{root}/train-{shard:06}.tar" for shard in range(job.mib // 16)])
+def read(job):
+    shards = job.shuffled_share([f"{job.root}/train-{shard:06}.tar" for shard in range(job.mib // 16)])
     samples = webdataset.WebDataset(shards, shardshuffle=False, empty_check=False).map(lambda s: digest(s["jpg"]))
     for batch in DataLoader(samples, batch_size=16, num_workers=4, collate_fn=list):
         job.add_digests(batch)
-
-
-def read(job):
-    read_shards(job, job.root)
-
-
-def read_s3(job):
-    read_shards(job, job.url.replace("s3:/", job.endpoint))
