@@ -25,9 +25,12 @@ type pass struct {
 
 	evictsMounted bool // see pull.Request.Force
 
-	shares     map[string]*warmpb.Share // by member ID
-	failures   map[location]outcome     // of the latest fetch of each part
-	verifyTime time.Duration            // of the latest verification
+	shares   map[string]*warmpb.Share // by member ID
+	failures map[location]outcome     // of the latest fetch of each part
+	answered time.Time                // of the latest answer to a survey, or else its start
+	// verifyTime is the duration of the latest verification, up to the last answer. Waiting longer for a member that
+	// has failed loads nobody, and must not delay the pass that will report the loss.
+	verifyTime time.Duration
 }
 
 type location struct {
@@ -73,13 +76,20 @@ func (p *pass) sumShares() {
 func (p *pass) survey(ctx context.Context, op pull.Operation, a assignment, onFailure func(outcome)) error {
 	p.track(a)
 	defer p.sumShares()
+	p.answered = time.Now()
 	// A tenant's pass fetches only incomplete shares, so it is the check that counts as a read of the others.
 	d := dispatcher{inventory: p.inventory, request: pull.Request{Op: op, Renew: p.forTenant()}}
 	d.onBytes = func(id string, cached, _ int64) {
 		share := p.shares[id]
 		share.CachedBytes = min(share.WantedBytes, share.CachedBytes+cached) // a retry reports some bytes again
+		if cached > 0 {
+			p.answered = time.Now()
+		}
 	}
 	d.onFailure = func(o outcome) {
+		if o.reason != pull.NodeLost {
+			p.answered = time.Now()
+		}
 		p.shares[o.member].FailedParts++
 		onFailure(o)
 	}
@@ -105,7 +115,7 @@ func (p *pass) verify(ctx context.Context, wanted func(outcome) bool) (todo assi
 		}
 	})
 	p.locateCopies()
-	p.verifyTime = time.Since(start)
+	p.verifyTime = p.answered.Sub(start)
 	return todo, err
 }
 

@@ -31,6 +31,7 @@ type zonePass struct {
 	*zoneHistory
 	zone      string
 	holders   int        // members that can store copies and have not failed
+	failed    int        // members that could store copies, but are down
 	reserved  bool       // the reservation included the zone when the pass started
 	postponed bool       // the repair waits for an absent member of the zone
 	todo      assignment // the shares to load
@@ -56,7 +57,11 @@ func (p *tenantPass) splitByZone() {
 		for _, m := range p.members() {
 			z.postponed = z.postponed || (mayWait && m.Zone == zone && m.State != member.Alive)
 			takesData := !m.Draining && (!m.NoOwner || p.target.EveryNode)
-			if m.Zone == zone && m.State != member.Down && takesData {
+			switch {
+			case m.Zone != zone || !takesData:
+			case m.State == member.Down:
+				z.failed++
+			default:
 				z.holders++
 			}
 		}
@@ -81,9 +86,13 @@ func compareZones(a, b *zonePass) int {
 // the previous one. A zone with fewer nodes than replicas is refused only if hasOtherZones is set. Otherwise it loads
 // as many copies as it can.
 func (z *zonePass) examine(ctx context.Context, changed, hasOtherZones bool) error {
-	start := time.Now()
 	todo, onlyRestarts, err := z.findMissing(ctx)
 	wasComplete := z.refusal == nil && (z.status.Phase == PhaseCached || z.status.Phase == PhaseRestarting)
+	// A new coordinator knows only the reservation, and the failed member may have been its predecessor.
+	mayHaveBeenComplete := wasComplete || (z.reserved && z.refusal == nil && z.status.Phase == PhasePending)
+	tooFewNodes := hasOtherZones && z.holders < z.replicas()
+	// The target's phase omits refused zones, so refusing such a zone at once would hide the loss.
+	lostItsNodes := mayHaveBeenComplete && tooFewNodes && z.holders+z.failed >= z.replicas()
 	switch {
 	case err != nil:
 		return err
@@ -94,10 +103,10 @@ func (z *zonePass) examine(ctx context.Context, changed, hasOtherZones bool) err
 	case onlyRestarts && time.Since(z.absent.oldest()) < restartWait:
 		z.enter(PhaseRestarting)
 	case z.postponed:
-	case wasComplete && !changed:
+	case wasComplete && !changed, lostItsNodes:
 		z.enter(PhaseDataLost) // the client sees the loss before the repair starts
 		z.lost = z.absent.oldest()
-	case hasOtherZones && z.holders < z.replicas():
+	case tooFewNodes:
 		z.enter(PhasePending)
 		z.refusal = phaseError{PhaseNoNodes,
 			fmt.Errorf("%d of %d needed nodes are available", z.holders, z.replicas())}
@@ -106,8 +115,9 @@ func (z *zonePass) examine(ctx context.Context, changed, hasOtherZones bool) err
 			z.enter(PhaseWarming)
 		}
 		z.todo = todo
+		start := time.Now()
 		z.refusal = z.checkSpace(ctx, todo)
-		z.verifyTime = time.Since(start) // a refused zone repeats the scan for space in every pass
+		z.verifyTime += time.Since(start) // a refused zone repeats the scan for space in every pass
 	}
 	return nil
 }

@@ -286,3 +286,61 @@ func TestUnpinInZoneWithoutOwners(t *testing.T) {
 		expect(t, "removed pins", c.apply(Unpin, target).Unpinned, 1)
 	})
 }
+
+// The loss of a zone's only node is reported soon, even if that node was the coordinator, if it is silent before the
+// cluster declares it dead, or if the listing changes at the same time. After restartWait, the zone is refused.
+func TestLossOfAZoneIsReported(t *testing.T) {
+	for name, tt := range map[string]struct {
+		coordinator string
+		silence     time.Duration
+		newFile     bool
+	}{
+		"worker":      {coordinator: "n0"},
+		"coordinator": {coordinator: "n1"},
+		"silent":      {coordinator: "n0", silence: 20 * time.Second},
+		"new listing": {coordinator: "n0", newFile: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withZones(t, []string{"a", "b"}, numbered("d/%d", zoneFiles), func(t *testing.T, c *testCluster) {
+				target := c.coordinatedBy(tt.coordinator)
+				target.RefreshInterval = durationpb.New(time.Second)
+				c.syncUntil(target, PhaseCached)
+				time.Sleep(5 * time.Second) // the reservation spreads
+
+				failed := time.Now()
+				if tt.silence > 0 {
+					c.Nodes[1].Frozen.Store(true)
+					c.syncUntil(target, PhaseCached)
+					time.Sleep(tt.silence)
+					c.setState(member.Down, 1)
+				} else {
+					c.Kill(c.Nodes[1].Node)
+				}
+				if tt.newFile {
+					c.mu.Lock()
+					c.files["d/new"] = mib
+					c.mu.Unlock()
+				}
+				c.syncUntil(target, PhaseDataLost)
+				if delay := time.Since(failed); delay > time.Minute {
+					t.Errorf("the loss was reported after %v", delay)
+				}
+				expect(t, "refused zones", refusals(c.syncUntil(target, PhaseCached)), map[string]string{"b": PhaseNoNodes})
+				expect(t, "waited for the node", time.Since(failed) >= restartWait, true)
+			})
+		})
+	}
+}
+
+// A zone that has too few nodes anyway is refused at once, or each new coordinator would report a loss.
+func TestSuccessorRefusesShrunkenZone(t *testing.T) {
+	withZones(t, threeZones, numbered("d/%d", zoneFiles), func(t *testing.T, c *testCluster) {
+		target := c.coordinatedBy("n5")
+		target.Replicas = 2
+		c.syncUntil(target, PhaseCached)
+		c.Update("n5", func(m *member.Member) { m.NoOwner, m.State = true, member.Down })
+		start := time.Now()
+		expect(t, "refused zones", refusals(c.syncUntil(target, PhaseCached)), map[string]string{"": PhaseNoNodes})
+		expect(t, "at once", time.Since(start) < minRetryDelay, true)
+	})
+}
