@@ -11,7 +11,6 @@ import (
 // A job warms, reads and saves in one zone, and the other zone receives nothing. When the job's zone has lost
 // its owners, it reads from the other and reports that.
 func TestJobStaysInItsZone(t *testing.T) {
-	// With one rack name, only the other zone offers another rack for the second copy of a save.
 	c := start(t, cluster.Options{Nodes: 3, Zones: []string{"a", "a", "b"}, Flags: []string{"--rack", "r"}})
 	reader, err := c.AddNode("--zone", "a", "--no-owner")
 	must(t, err)

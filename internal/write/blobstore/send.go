@@ -29,8 +29,9 @@ const (
 var ErrNoPeer = errors.New("no other node is available for a second copy")
 
 // Peer returns the ID of the member that should hold the next file's second copy, or "" if there is none. In order of
-// importance, it prefers a member that is healthy, in the same zone, and in another rack. To spread the load, it breaks
-// ties by choosing the member whose ID follows this node's ID.
+// importance, it prefers a member that is healthy, and one in the same zone. To spread the load, it breaks ties by
+// choosing the member whose ID follows this node's ID. It ignores racks: if all writers shared one, a preference for
+// another rack would send all their copies to the same few nodes.
 func (s *Store) Peer() (peer string) {
 	if s.isDraining() {
 		return ""
@@ -51,7 +52,6 @@ func (s *Store) Peer() (peer string) {
 		for _, worse := range []bool{
 			!s.cfg.Health.Preferred(m.ID, health.Holder),
 			m.Zone != self.Zone,
-			m.Rack != "" && m.Rack == self.Rack && m.Zone == self.Zone,
 			m.ID < self.ID,
 		} {
 			rank *= 2

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"math/rand/v2"
 	"os"
@@ -16,6 +17,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 	"github.com/shardwell/shardwell/peer/health"
+	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/rpc"
 	"github.com/shardwell/shardwell/peer/rpc/rpctest"
 	"github.com/shardwell/shardwell/peer/transfer"
 )
@@ -201,5 +204,34 @@ func TestDamagedBlobIsNotLinked(t *testing.T) {
 	local := p.writer.AsLocalFile("prefix", k.ID, content).(chunk.LocalFile)
 	if err := local.Link(filepath.Join(local.Dir(), "linked")); !errors.Is(err, chunk.ErrCorrupt) {
 		t.Errorf("error = %v, want ErrCorrupt", err)
+	}
+}
+
+// When every node saves, each holds the second copies of one other node of its zone, however the racks are laid out.
+func TestSecondCopiesSpread(t *testing.T) {
+	seed := rand.Uint64()
+	t.Log("seed", seed)
+	random := rand.New(rand.NewPCG(seed, 0))
+	for range 20 {
+		var members []member.Member
+		racks := 1 + random.IntN(4)
+		for i := range 4 + random.IntN(12) {
+			m := member.Member{ID: fmt.Sprint("n", i), Zone: fmt.Sprint(i % 2), Rack: fmt.Sprint(random.IntN(racks))}
+			members = append(members, m)
+		}
+		writerOf := make(map[string]member.Member)
+		for _, m := range members {
+			s := &Store{cfg: Config{
+				Endpoint: rpc.NewEndpoint(m.ID, nil), Health: health.New(health.Config{}),
+				Members: func() []member.Member { return members },
+			}}
+			writerOf[s.Peer()] = m
+			s.cfg.Endpoint.Close()
+		}
+		for _, m := range members {
+			if writer, ok := writerOf[m.ID]; !ok || writer.ID == m.ID || writer.Zone != m.Zone {
+				t.Fatalf("%s holds the copies of %q among %+v", m.ID, writer.ID, members)
+			}
+		}
 	}
 }
