@@ -5,7 +5,9 @@ import (
 	"crypto/rand"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"github.com/shardwell/shardwell/e2e/cage"
@@ -49,5 +51,37 @@ func TestSlurmWrapper(t *testing.T) {
 	wantOrigin(t, c.Origin, sizeOf(objects), "two tasks")
 	if left, _ := os.ReadDir(scratch); len(left) > 0 {
 		t.Errorf("files left in TMPDIR: %v", left)
+	}
+}
+
+func TestSlurmWrapperSetsTheRack(t *testing.T) {
+	dir := t.TempDir()
+	must(t, os.WriteFile(dir+"/shardwell", []byte("#!/bin/sh\nprintf %s \"$SHARDWELL_RACK\"\n"), 0o755))
+	must(t, os.WriteFile(dir+"/rack.yaml", []byte("weight: 2\nrack: mine\n"), 0o644))
+	must(t, os.WriteFile(dir+"/other.yaml", []byte("weight: 2\n"), 0o644))
+	const address = "SLURM_TOPOLOGY_ADDR="
+	long := strings.Repeat("x", 63)
+	for variables, want := range map[string]string{
+		"":                        "",
+		address + "gpu1":          "",
+		address + "core.s3.gpu1":  "s3",
+		address + "core..s3.gpu1": "s3",
+		address + long + "y.gpu1": long,
+
+		address + "s3.gpu1.lab SLURMD_NODENAME=gpu1.lab": "s3",
+		address + "gpu1.lab SLURMD_NODENAME=gpu1.lab":    "",
+
+		address + "s3.gpu1 SHARDWELL_RACK=mine":                     "mine",
+		address + "s3.gpu1 SHARDWELL_RACK=":                         "",
+		address + "s3.gpu1 SHARDWELL_CONFIG=" + dir + "/rack.yaml":  "",
+		address + "s3.gpu1 SHARDWELL_CONFIG=" + dir + "/other.yaml": "s3",
+	} {
+		cmd := exec.Command("../deploy/slurm/with-shardwell", bucketURI, "true")
+		cmd.Env = append(strings.Fields(variables),
+			"PATH="+dir+":"+os.Getenv("PATH"), "TMPDIR="+dir, "SHARDWELL_JOIN=head", "SHARDWELL_SECRET_FILE=secret")
+		out, err := cmd.CombinedOutput()
+		if err != nil || string(out) != want {
+			t.Errorf("%s: got the rack %q, %v; want %q", variables, out, err, want)
+		}
 	}
 }
