@@ -150,11 +150,18 @@ help: ## List the targets
 
 ##@ Test
 
-check: check-python ## Run the linters
+check: check-python check-suites ## Run the linters, and compile every suite
 	$(LINT) run
+
+# The linter sees neither the other modules nor files with a build tag. In the Kubernetes libraries, vet would take
+# minutes, so the tests that need many of them are only compiled.
+check-suites:
 	go -C e2e vet -tags alerts,combinations,conformance,frameworks,kernels,month,overload,upgrade ./...
-	go -C e2e/demo vet .
+	go -C e2e/demo vet ./...
 	go -C e2e/kubernetes vet ./...
+	go vet -tags browser,conformance,simulation ./internal/observe/console ./internal/simulation ./objstore/...
+	go test -ldflags=-s -vet=off -exec true -tags apiserver ./cmd/shardwell-controller
+	go -C e2e/kubeletclient test -ldflags=-s -vet=off -exec true ./...
 
 $(PYTHON_LINT)/installed: deploy/python/requirements-lint.txt
 	python3 -m venv $(@D)
@@ -251,6 +258,9 @@ simulate-faults:
 
 ##@ Slow suites
 
+# With BRIEF=1, as in a release, some suites omit what others test, and repeat less.
+BRIEF =
+
 qualify: ## Run the steps of a release against BASE=COMMIT; STEPS="ci soak" selects some, and none only prints the results
 	./e2e/qualify '$(BASE)' $(STEPS)
 
@@ -258,20 +268,23 @@ race-all: e2e-setup ## Run every package's short tests, and real daemons, with t
 	./e2e/race $(MAKE) -k -j 1 race-packages race-daemons
 
 race-packages:
-	$(RACE) $(SHORT) -timeout 60m $(PACKAGES)
+	$(RACE) $(SHORT) -timeout 60m \
+		$$(go list $(PACKAGES) $(if $(BRIEF),| grep -vxF "$$(go list $(CONCURRENT) $(CONCURRENT_SHORT))"))
 
 # Some code runs in parallel only if the machine seems to have many cores.
 RACE_DAEMONS := SHARDWELL_BIN=$(CURDIR)/bin/race/shardwell $(UNIT) -exec 'env GOMAXPROCS=16'
 race-daemons:
 	CGO_ENABLED=1 $(BUILD) -race -o bin/race/ ./cmd/shardwell ./cmd/shardwell-keeper
 	cd e2e/demo && $(RACE_DAEMONS) -parallel 1 .
-	cd e2e && $(RACE_DAEMONS) -tags combinations -v -parallel 3 -timeout 3h ./combinations -cases '$(CASES)'
+	cd e2e && $(RACE_DAEMONS) -tags combinations -v -parallel 3 -timeout 3h ./combinations \
+		-cases '$(CASES)' $(if $(BRIEF),-only-pairs)
 
 test-places: preflight ## Run demo and test as a user and in imitated containers; PLACES=user selects one (needs root and fuse3)
 	./e2e/places $(PLACES)
 
-test-console: ## Test the web console in Chromium; SCREENSHOTS=DIR keeps the images
-	go test -count=1 -tags browser -run TestBrowser ./internal/observe/console
+test-console: ## Test the web console in Chromium; SCREENSHOTS=DIR keeps the images (needs root to install it)
+	command -v $${CHROMIUM:-chromium} || { e2e/apt-get update -q && e2e/apt-get install -q -y --no-install-recommends chromium; }
+	$(UNIT) -tags browser -run TestBrowser ./internal/observe/console
 
 $(S3_SERVERS):
 	micromamba create -y -p $@ -c conda-forge minio-server seaweedfs rclone
@@ -300,7 +313,7 @@ e2e-upgrade: e2e-setup ## Upgrade a cluster of an earlier commit node by node (n
 	E2E_EARLIER_BIN=$(EARLIER)/shardwell $(E2E_GO) -C e2e test -tags upgrade -count=1 -run TestRollingUpgrade .
 
 e2e-eviction: e2e-setup ## Test full caches with shards, striped and small files, records and tenants (needs root)
-	$(E2E_GO) -C e2e test -count=1 -timeout 120m -v -run TestFullCache . -all-shapes
+	$(E2E_GO) -C e2e test -count=1 -timeout 120m -v -run TestFullCache . -all-shapes $(if $(BRIEF),-brief)
 
 e2e-overload: e2e-setup ## Check ten times that nodes beside 40 busy processes exclude no owner (needs root)
 	$(E2E_GO) -C e2e test -tags overload -count=10 -timeout 30m -v -run TestOverloadExcludesNoOwner .
@@ -346,16 +359,22 @@ e2e-kubernetes: e2e-setup ## Test in a two-node Kubernetes (needs micromamba); P
 	$(MAKE) image VERSION=$(VERSION)-next ARCHIVE=$(CURDIR)/bin/shardwell-image-next.tar
 	$(E2E_GO) -C e2e/kubernetes test ./pods -ldflags=-s -vet=off -v -count=1 -parallel 10 -timeout 90m $(PODS_FLAGS)
 
+# BRIEF does not shorten the attack, because a node's memory is flat only once its caches of names are full.
 SOAK ?= 30m
-PROGRAMS ?= 100
+PROGRAMS ?= $(if $(BRIEF),2,100)
+SOAK_SEEDS = $(if $(BRIEF),200,1000)
+SOAK_KILLS = $(if $(BRIEF),20,100)
+# The target simulate runs these.
+SIMULATED_RATES := HealthyMembers/^(0.2|10)G
 soak: e2e-setup ## Run long generated tests, 100 kills, PROGRAMS=100 programs and a SOAK=30m attack (needs root)
 	go test -count=1 -run TestRefusedPublishes ./deploy/csi -publishes 2400
 	go -C internal/simulation test -tags simulation -timeout 60m -run SickNodesInLarger -nodes 100
-	go -C internal/simulation test -tags simulation -timeout 60m -run "EachLinkRate|HealthyMembers|CostOfTest" -all-rates
-	go -C internal/objects test -timeout 30m -run '^TestRandomHistories$$' -histories 1000
-	go -C internal/write/writeback test -timeout 60m -run FaultSchedules -schedules 1000
+	go -C internal/simulation test -tags simulation -timeout 60m -run "EachLinkRate|HealthyMembers|CostOfTest" -all-rates \
+		$(if $(BRIEF),-skip '$(SIMULATED_RATES)')
+	go -C internal/objects test -timeout 30m -run '^TestRandomHistories$$' -histories $(SOAK_SEEDS)
+	go -C internal/write/writeback test -timeout 60m -run FaultSchedules -schedules $(SOAK_SEEDS)
 	go -C internal/write/writeback test -timeout 60m -run ScaleOf -files 10000
-	$(BENCH) '^checkpoint(Kills|Memory)$$'
+	$(BENCH) '^checkpoint(Kills|Memory)$$' -checkpoint-kills $(SOAK_KILLS)
 	$(E2E_GO) -C e2e test -count=1 -timeout 4h -v -run '^TestRandom(Programs|ProgramsAcrossNodes|Saves)$$' . \
 		-programs $(PROGRAMS)
 	$(E2E_GO) -C e2e test -count=1 -timeout 0 -v ./stress -soak $(SOAK)
@@ -365,7 +384,8 @@ e2e-controller: ## Test Datasets against a real API server (needs micromamba)
 	$(BUILD) -o bin/ ./cmd/...
 	./e2e/kubernetes/build.sh download_kubernetes
 	PATH="$(CURDIR)/bin:$$KUBEBUILDER_ASSETS:$$PATH" \
-		$(UNIT) -tags apiserver -timeout 30m -bench . -benchtime 1x ./cmd/shardwell-controller
+		$(UNIT) -tags apiserver -timeout 30m -bench . -benchtime 1x ./cmd/shardwell-controller \
+		$(if $(BRIEF),-datasets 100 -nodes 250)
 
 ##@ Benchmarks (one JSON line per measure; BENCH_FLAGS="-rounds 1" shortens most)
 

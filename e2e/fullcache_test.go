@@ -20,7 +20,10 @@ import (
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
-var allShapes = flag.Bool("all-shapes", false, "run the tests of a full cache with every kind of dataset and cluster")
+var (
+	allShapes = flag.Bool("all-shapes", false, "run the tests of a full cache with every kind of dataset and cluster")
+	brief     = flag.Bool("brief", false, "with -all-shapes, omit the cases that run without it, and those that add little")
+)
 
 // shortProtection is a --protect-for that a test can wait for.
 const shortProtection = 4 * time.Second
@@ -43,9 +46,15 @@ var shapes = []shape{
 	{name: "tenant", nodes: 3, cacheBytes: 96 << 20, fileBytes: 2 << 20, tenant: true},
 }
 
-func forEachShape(t *testing.T, test func(*testing.T, shape)) {
+// forEachShape runs test with the shapes that the flags select. alike names those that differ from the first only in
+// ways that the test hardly uses.
+func forEachShape(t *testing.T, test func(*testing.T, shape), alike ...string) {
 	for i, s := range shapes {
-		if i == 0 || *allShapes {
+		isDefault := i == 0
+		if *allShapes && *brief && (isDefault || slices.Contains(alike, s.name)) {
+			continue
+		}
+		if isDefault || *allShapes {
 			t.Run(s.name, func(t *testing.T) { test(t, s) })
 		}
 	}
@@ -246,7 +255,8 @@ func TestFullCacheKeepsItsPartOfALargeDataset(t *testing.T) {
 			shuffle  bool
 			epoch    time.Duration // three times the protection, unless zero
 		}{{1.25, true, 6 * time.Second}, {2, false, 0}, {1.25, true, 0}, {2, false, 6 * time.Second}} {
-			if i > 0 && !*allShapes {
+			// The first two cases have every value.
+			if (i > 0 && !*allShapes) || (i > 1 && *brief) {
 				break
 			}
 			t.Run(fmt.Sprint(tt.multiple, "-", tt.epoch), func(t *testing.T) {
@@ -338,7 +348,7 @@ func TestFullCacheKeepsWhatGetHasRead(t *testing.T) {
 		f.c.Origin.Reset()
 		f.run(0, "get", bucketURI+"d/", t.TempDir())
 		f.want("the second get", f.copiesOf(files), 0.05)
-	})
+	}, "records", "tenant")
 }
 
 func TestFullCacheKeepsPinsDuringAJoin(t *testing.T) {
@@ -358,7 +368,7 @@ func TestFullCacheKeepsPinsDuringAJoin(t *testing.T) {
 		})
 		again := f.c.Origin.Requests().Of(origin.OpGet).Where(func(r origin.Request) bool { return pinned[r.Key].Size > 0 })
 		f.want("the pin", float64(again.Bytes())/float64(sizeOf(pinned)), 0)
-	})
+	}, "records")
 }
 
 func TestFullCacheDrains(t *testing.T) {
@@ -376,7 +386,7 @@ func TestFullCacheDrains(t *testing.T) {
 		dirs[0] = mountOn(t, f.c.Nodes[2], bucketURI+"d/", f.mountFlags()...)
 		must(t, readAll(dirs, "d/", files))
 		f.want("an epoch after the drain", f.copiesOf(files), 0)
-	})
+	}, "records")
 }
 
 func TestFullCacheFillsAQuota(t *testing.T) {

@@ -101,8 +101,9 @@ func everyCombination() []combination {
 }
 
 // generate returns each task with each event and default settings, and further cases until every pair of values occurs.
-// A refused case tests nothing but its refusal, so such cases get only the pairs that no working case can have.
-func generate() (cases []combination) {
+// With onlyPairs, it omits the former. A refused case tests nothing but its refusal, so such cases get only the pairs
+// that no working case can have.
+func generate(onlyPairs bool) (cases []combination) {
 	covered := make(map[pair]bool)
 	add := func(c combination) {
 		cases = append(cases, c)
@@ -114,7 +115,7 @@ func generate() (cases []combination) {
 	byRefusals := make(map[int][]combination)
 	for _, c := range all {
 		// Full caches matter most when data moves. The pairs below combine them with the other events.
-		if slices.Equal(c[wayIn:event], all[0][wayIn:event]) && c.has("empty|quiet|join|drain") {
+		if !onlyPairs && slices.Equal(c[wayIn:event], all[0][wayIn:event]) && c.has("empty|quiet|join|drain") {
 			add(c)
 		}
 		n := len(c.refusals())
@@ -148,8 +149,14 @@ func mostNewPairs(candidates []combination, covered map[pair]bool) (best combina
 }
 
 func TestEveryPairOccurs(t *testing.T) {
+	checkPairs(t, generate(false))
+	checkPairs(t, generate(true))
+}
+
+func checkPairs(t *testing.T, cases []combination) {
+	t.Log(len(cases), "cases")
 	occurs, works := make(map[pair]bool), make(map[pair]bool)
-	for _, c := range generate() {
+	for _, c := range cases {
 		for p := range c.pairs {
 			occurs[p] = true
 			works[p] = works[p] || len(c.refusals()) == 0

@@ -18,6 +18,8 @@ import (
 var (
 	base     = flag.String("base", "", "an earlier `binary` to compare with")
 	selected = flag.String("cases", "", "run the generated cases that match this `pattern`, and any other that it names in full")
+
+	onlyPairs = flag.Bool("only-pairs", false, "generate only as many cases as are needed for every pair of settings")
 )
 
 const (
@@ -41,7 +43,7 @@ func must(t *testing.T, err error) {
 func TestCombinations(t *testing.T) {
 	pattern, err := regexp.Compile(*selected)
 	must(t, err)
-	generated := generate()
+	generated := generate(*onlyPairs)
 	cases := slices.DeleteFunc(everyCombination(), func(c combination) bool {
 		matches := slices.Contains(generated, c) && pattern.MatchString(c.String())
 		return !matches && !strings.Contains(*selected, c.String())

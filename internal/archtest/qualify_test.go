@@ -57,7 +57,7 @@ func TestQualifyRunsWhatHasNotPassedOnThisCode(t *testing.T) {
 		{"FAIL=e2e-month qualify base", "ci month", `month .* FAILED\neviction .* not run`, false},
 		{"KILL=e2e-alerts qualify base", "month eviction combinations alerts", "", false},
 		{"qualify base none", "", `alerts .* unfinished`, false},
-		{"qualify base", "alerts race bench soak kubernetes frameworks upgrade conformance kernels release", "", true},
+		{"qualify base", "alerts controller console race bench soak kubernetes frameworks upgrade conformance kernels release", "", true},
 		{"change docs/a.md cache/README.md e2e/plot/a.tmpl; qualify base", "", `Base: \w+ \(change`, true},
 		{"EDIT=soak qualify base soak", "soak", "changed while it ran", false},
 		{"git checkout -q .; GNUMAKEFLAGS=-i SIMULATION_SEED=1 qualify base", "soak", "", true},
