@@ -153,14 +153,14 @@ help: ## List the targets
 check: check-python check-suites ## Run the linters, and compile every suite
 	$(LINT) run
 
-# The linter sees neither the other modules nor files with a build tag. In the Kubernetes libraries, vet would take
-# minutes, so the tests that need many of them are only compiled.
+# The linter sees neither the other modules nor files with a build tag. The last two commands only compile, because
+# vet would take minutes to analyze the Kubernetes libraries.
 check-suites:
 	go -C e2e vet -tags alerts,combinations,conformance,frameworks,kernels,month,overload,upgrade ./...
 	go -C e2e/demo vet ./...
 	go -C e2e/kubernetes vet ./...
-	go vet -tags browser,conformance,simulation ./internal/observe/console ./internal/simulation ./objstore/...
-	go test -ldflags=-s -vet=off -exec true -tags apiserver ./cmd/shardwell-controller
+	go test -ldflags=-s -vet=off -exec true -tags apiserver,browser,conformance,simulation \
+		./cmd/shardwell-controller ./internal/observe/console ./internal/simulation ./objstore/cloud ./objstore/s3
 	go -C e2e/kubeletclient test -ldflags=-s -vet=off -exec true ./...
 
 $(PYTHON_LINT)/installed: deploy/python/requirements-lint.txt
