@@ -95,7 +95,7 @@ objects as files.`,
 	addGroup(root, "Read and write data", newMount(s), newUmount(s), newGet(s), newPlan(s), newSync(s))
 	addGroup(root, "Manage the cache", newWarm(s), newSnapshot(s), newRefresh(s), newDrain(s))
 	addGroup(root, "Run services", newNode(s), newCSI(s), newKubernetes(s))
-	addGroup(root, "Inspect", newStatus(s), newDoctor(s), newConfig(s))
+	addGroup(root, "Inspect", newStatus(s), newDu(s), newDoctor(s), newConfig(s))
 	addGroup(root, "Other", newVersion(s), newCompletion(s))
 	return root
 }

@@ -35,7 +35,7 @@ type Occupant struct {
 	Bytes int64
 }
 
-// A Room names maxOccupants directories, at a depth at which there are no more than maxOccupantDirs.
+// A Room names maxOccupants directories, after merging them into no more than maxOccupantDirs.
 const (
 	maxOccupants    = 3
 	maxOccupantDirs = 16
@@ -101,11 +101,11 @@ type occupancy struct {
 	datasets []evict.Dataset
 
 	total, mounted disk.Amount
-	dirs           *usageCounter
+	dirs           *UsageCounter
 }
 
 func (s *Store) newOccupancy(empty Room, datasets []evict.Dataset) *occupancy {
-	return &occupancy{store: s, empty: empty, datasets: datasets, dirs: newUsageCounter(maxOccupantDirs)}
+	return &occupancy{store: s, empty: empty, datasets: datasets, dirs: NewUsageCounter(maxOccupantDirs)}
 }
 
 // scan counts the objects in d, and returns the room that they leave. It extrapolates if the scan ends early.
@@ -146,7 +146,7 @@ func (c *occupancy) add(o storedObject) error {
 	if class == evict.Protected && !o.isOpen {
 		c.mounted = c.mounted.Plus(space)
 	}
-	c.dirs.add(DirUsage{Dir: evict.Dataset{Origin: o.Origin, Bucket: o.Bucket, Prefix: o.Key}, OwnedBytes: space.Bytes})
+	c.dirs.Add(DirUsage{Dir: evict.Dataset{Origin: o.Origin, Bucket: o.Bucket, Prefix: o.Key}, OwnedBytes: space.Bytes})
 	return nil
 }
 
@@ -156,7 +156,7 @@ func (c *occupancy) result(factor float64) Room {
 	room := c.empty
 	room.Free = room.Free.Minus(disk.Amount{Bytes: scale(c.total.Bytes), Inodes: scale(c.total.Inodes)})
 	room.Mounted = disk.Amount{Bytes: scale(c.mounted.Bytes), Inodes: scale(c.mounted.Inodes)}
-	dirs := c.dirs.usage()
+	dirs := c.dirs.Usage()
 	slices.SortFunc(dirs, func(a, b DirUsage) int {
 		return cmp.Or(cmp.Compare(b.OwnedBytes, a.OwnedBytes), Compare(a.Dir, b.Dir))
 	})

@@ -274,6 +274,7 @@ type storedObject struct {
 	bytes    int64 // of data
 	lastUse  int64 // Unix nanoseconds
 	isOpen   bool
+	isCopy   bool     // all its blocks on disk are stored as copies
 	inMemory []uint32 // block indexes, on a node without disks
 }
 
@@ -283,6 +284,7 @@ func (s *Store) storedOnDisk(e disk.Entry) storedObject {
 		id:      e.ID,
 		lastUse: e.LastUse,
 		isOpen:  e.InUse,
+		isCopy:  !e.Owned,
 		bytes:   min(int64(e.Present)*s.Policy.Layout.BlockBytes, e.Object.Size),
 	}
 }
@@ -358,24 +360,4 @@ func (s *Store) bytesWhere(o storedObject, match func(index uint32) bool) (total
 		}
 	}
 	return total
-}
-
-// scan measures the cache by directory. It also corrects the usage that is recorded for quotas and reservations.
-func (s *Store) scan(ctx context.Context) Usage {
-	counter := newUsageCounter(maxUsageDirs)
-	quotaUsed := make(ledger)
-	reserved := make(reservedUsage)
-	_, err := s.walk(ctx, nil, func(o storedObject) error {
-		owned := s.bytesWhere(o, func(index uint32) bool { return s.Policy.isPrimary(o.Object, o.id, index) })
-		counter.add(DirUsage{evict.Dataset{Origin: o.Origin, Bucket: o.Bucket, Prefix: o.Key}, o.bytes, owned})
-		quotaUsed.add(s.Policy.quotas(o.Object), o.id, disk.QuotaBytes(s.Policy.Layout.Geometry, o.Object, owned))
-		for _, r := range s.Policy.Registry.view.Load().reserversOf(o.Object) {
-			reserved[r] += disk.QuotaBytes(s.Policy.Layout.Geometry, o.Object, s.retainedBytes(o))
-		}
-		return nil
-	})
-	if err == nil {
-		s.Policy.setUsage(quotaUsed, reserved)
-	}
-	return counter.usage()
 }

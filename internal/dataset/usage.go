@@ -2,18 +2,18 @@ package dataset
 
 import (
 	"context"
-	"maps"
-	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 const (
-	// A Usage is part of a status response, so its size is bounded.
-	maxUsageDirs  = 1024
+	// MaxUsageDirs bounds a Usage, which stays in memory and is sent to other members.
+	MaxUsageDirs  = 1024
 	maxUsageDepth = 64
 
 	// A scan result is reused for scanIdleFactor times the duration of the scan, and at least for
@@ -23,22 +23,38 @@ const (
 
 	// scanWait is how long a request waits for a scan before it gets the previous result.
 	scanWait = 3 * time.Second
+	// maxScanDelay is how long [Scanner.Renew] lets a scan wait for its turn. Beyond that, the previous result stays.
+	maxScanDelay = 20 * time.Second
 	// maxAwaitedFiles is the largest cache for whose scan a request waits at all. The scan takes about a second.
 	maxAwaitedFiles = 20_000
 	// quotaScanInterval is the period of scans while any dataset has a quota or a tenant's pin.
 	quotaScanInterval = time.Minute
 )
 
-// A DirUsage is the data that one node has cached from one directory.
+// A DirUsage is the cached data of the files in one directory.
 type DirUsage struct {
-	Dir        evict.Dataset `json:"dir"`
-	LocalBytes int64         `json:"localBytes"`
-	OwnedBytes int64         `json:"ownedBytes"` // the part of LocalBytes for which the node is the primary owner
+	Dir        evict.Dataset
+	Merged     bool // the figures include all subdirectories
+	LocalBytes int64
+
+	// These are parts of LocalBytes.
+	OwnedBytes     int64 // the node is the primary owner
+	PinnedBytes    int64
+	ProtectedBytes int64 // not pinned, but new data may not replace them
+
+	LastRead int64 // when a file was last read or stored, in Unix nanoseconds; 0 if unknown
 }
 
-// Usage lists cached bytes by directory. Beyond 1,024 directories, the deepest ones are merged into
-// their parents.
+// Usage lists cached bytes by directory. Beyond [MaxUsageDirs], directories are merged into their parents.
 type Usage []DirUsage
+
+// A Scan is the result of measuring one node's cache.
+type Scan struct {
+	Usage      Usage
+	RoomBytes  int64 // the owned data that can be added without evicting pinned or protected data
+	Incomplete bool  // a cache directory was unreadable, wholly or in part
+	Ended      time.Time
+}
 
 // Under returns the totals for the directories in ds. If ds is a Hub commit, the totals include the repository's other
 // commits, because commits can share files.
@@ -55,15 +71,17 @@ func (u Usage) Under(ds evict.Dataset) (localBytes, ownedBytes int64) {
 // A Scanner measures the local cache on demand. It is safe for concurrent use. The caller must
 // start [Scanner.Run].
 type Scanner struct {
-	scan       func(context.Context) Usage
+	scan       func(ctx context.Context, scannedBytes *atomic.Int64) Scan
 	needsScans func() bool
 	isLarge    func() bool // see maxAwaitedFiles
 	wake       chan struct{}
 
+	scannedBytes atomic.Int64 // by the requested scan
+
 	mu       sync.Mutex
-	usage    Usage
+	latest   Scan
 	expires  time.Time     // from then on, a request starts a scan
-	outdated time.Time     // from then on, usage is too old to show while that scan runs
+	outdated time.Time     // from then on, latest is too old to show while that scan runs
 	done     chan struct{} // closed when the requested scan ends; nil if none is requested
 }
 
@@ -87,7 +105,7 @@ func NewScanner(store *Store) *Scanner {
 // result. If a new scan is due, Usage starts one and waits up to three seconds for it. It does not wait if the cache
 // has many files. It fails only if ctx is done.
 func (s *Scanner) Usage(ctx context.Context) (_ Usage, known bool, _ error) {
-	if done := s.request(); done != nil && !s.isLarge() {
+	if done := s.request(0); done != nil && !s.isLarge() {
 		select {
 		case <-done:
 		case <-time.After(scanWait):
@@ -97,14 +115,37 @@ func (s *Scanner) Usage(ctx context.Context) (_ Usage, known bool, _ error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.usage, time.Now().Before(s.outdated), nil
+	return s.latest.Usage, time.Now().Before(s.outdated), nil
 }
 
-// request schedules a scan and returns its completion channel, or nil if the result is still fresh.
-func (s *Scanner) request() <-chan struct{} {
+// Renew requests a scan, unless the limit on the disks' time would delay it by over 20 seconds.
+func (s *Scanner) Renew() { s.request(maxScanDelay) }
+
+// Poll returns the result of the latest scan, which the caller must not modify. While a scan is requested or running,
+// it returns nil and the bytes scanned so far. It starts a scan only if there has been none.
+func (s *Scanner) Poll() (result *Scan, scannedBytes int64) {
+	s.mu.Lock()
+	latest := s.latest
+	isScanning := s.done != nil
+	s.mu.Unlock()
+	if latest.Ended.IsZero() {
+		s.request(0)
+		isScanning = true
+	}
+	if isScanning {
+		return nil, s.scannedBytes.Load()
+	}
+	return &latest, 0
+}
+
+// request schedules a scan and returns its completion channel, or nil if the result stays fresh for over maxDelay.
+func (s *Scanner) request(maxDelay time.Duration) <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.done == nil && !time.Now().Before(s.expires) {
+	if time.Until(s.expires) > maxDelay {
+		return nil
+	}
+	if s.done == nil {
 		s.done = make(chan struct{})
 		s.wake <- struct{}{}
 	}
@@ -121,13 +162,18 @@ func (s *Scanner) Run(ctx context.Context) {
 			return
 		case <-ticker.C:
 			if s.needsScans() {
-				s.request()
+				s.request(0)
 			}
 		case <-s.wake:
+			if backoff.Sleep(ctx, time.Until(s.expires)) != nil { // only this goroutine changes expires
+				return
+			}
 			start := time.Now()
-			usage := s.scan(ctx)
+			result := s.scan(ctx, &s.scannedBytes)
+			result.Ended = time.Now()
 			s.mu.Lock()
-			s.usage = usage
+			s.latest = result
+			s.scannedBytes.Store(0)
 			lifetime := max(minUsageAge, scanIdleFactor*time.Since(start))
 			s.expires = time.Now().Add(lifetime)
 			s.outdated = s.expires.Add(lifetime)
@@ -136,49 +182,4 @@ func (s *Scanner) Run(ctx context.Context) {
 			s.mu.Unlock()
 		}
 	}
-}
-
-// A usageCounter sums bytes by directory and truncates paths to stay within a limit. It never
-// merges different buckets.
-type usageCounter struct {
-	limit int
-	depth int // path elements kept
-	dirs  map[evict.Dataset]DirUsage
-}
-
-func newUsageCounter(limit int) *usageCounter {
-	return &usageCounter{limit: limit, depth: maxUsageDepth, dirs: make(map[evict.Dataset]DirUsage)}
-}
-
-// add counts u, whose prefix may be an object key.
-func (c *usageCounter) add(u DirUsage) {
-	c.merge(u)
-	for len(c.dirs) > c.limit && c.depth > 0 {
-		deeper := c.usage()
-		clear(c.dirs)
-		c.depth--
-		for _, u := range deeper {
-			c.merge(u)
-		}
-	}
-}
-
-func (c *usageCounter) merge(u DirUsage) {
-	u.Dir.Prefix = truncateDir(u.Dir.Prefix, c.depth)
-	sum := c.dirs[u.Dir]
-	c.dirs[u.Dir] = DirUsage{u.Dir, sum.LocalBytes + u.LocalBytes, sum.OwnedBytes + u.OwnedBytes}
-}
-
-func (c *usageCounter) usage() Usage { return slices.Collect(maps.Values(c.dirs)) }
-
-// truncateDir returns the first depth directories of key, with a trailing slash unless it is empty.
-func truncateDir(key string, depth int) string {
-	end := 0
-	for i := 0; i < len(key) && depth > 0; i++ {
-		if key[i] == '/' {
-			end = i + 1
-			depth--
-		}
-	}
-	return key[:end]
 }

@@ -9,12 +9,15 @@ import (
 	"slices"
 	"syscall"
 
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/admin"
 	"github.com/shardwell/shardwell/internal/observe/console"
+	"github.com/shardwell/shardwell/internal/observe/contents"
 	"github.com/shardwell/shardwell/internal/observe/doctor"
 	"github.com/shardwell/shardwell/internal/report"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // An endpoint is an HTTP listener for operators.
@@ -42,6 +45,11 @@ func (n *Node) openAdmin() (err error) {
 		StagesInCache: n.cfg.StagingDir == "",
 	}
 	report.RegisterReporterServer(n.rpc, n.admin)
+	n.contents = contents.New(contents.Config{
+		Endpoint: n.rpc, Scanner: n.usage, Disks: n.disks, Mounts: n.mounts.All,
+		Members: func() []*report.Member { return n.admin.Status().Members },
+		Locate:  func(u config.URI) (objstore.Bucket, string, error) { return auth.Locate(n.cfg, u) },
+	})
 	doctor.ServeProbes(n.rpc, n.forDoctor)
 	n.console = console.NewCollector(
 		console.Config{Endpoint: n.rpc, Status: n.admin.Status, Pins: n.policy.Registry.Pins, WarmUps: n.warm.Running})
@@ -78,6 +86,17 @@ func (n *Node) openEndpoint(name, addr string, h http.Handler) error {
 		}
 	})})
 	return nil
+}
+
+// Contents implements [control.Node].
+func (n *Node) Contents(
+	ctx context.Context, uri string, progress func(*report.ScanProgress) error,
+) (c *report.Contents, err error) {
+	err = n.doJoined(ctx, func(ctx context.Context) (err error) {
+		c, err = n.contents.Collect(ctx, uri, progress)
+		return err
+	})
+	return c, err
 }
 
 // Doctor implements [control.Node].

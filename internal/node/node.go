@@ -33,6 +33,7 @@ import (
 	"github.com/shardwell/shardwell/internal/observe/accounting"
 	"github.com/shardwell/shardwell/internal/observe/admin"
 	"github.com/shardwell/shardwell/internal/observe/console"
+	"github.com/shardwell/shardwell/internal/observe/contents"
 	"github.com/shardwell/shardwell/internal/report"
 	"github.com/shardwell/shardwell/internal/sizing"
 	"github.com/shardwell/shardwell/internal/snapshot"
@@ -91,6 +92,7 @@ type Node struct {
 	requests *requests
 
 	console      *console.Collector
+	contents     *contents.Service
 	events       admin.Events // from log
 	endpoints    []endpoint
 	httpRequests *requests // outlives requests, so that health checks pass during shutdown

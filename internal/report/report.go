@@ -1,4 +1,4 @@
-// Package report defines what a node reports about itself. Its types are the messages of report.proto: the
+// Package report defines what a node reports about itself. Its types are the messages of its .proto files: the
 // components fill them in, the commands print them, and the console renders them.
 package report
 
@@ -12,6 +12,7 @@ import (
 )
 
 //go:generate protoc -I ../.. --go_out=../.. --go_opt=paths=source_relative --go-grpc_out=../.. --go-grpc_opt=paths=source_relative internal/report/report.proto
+//go:generate protoc -I ../.. --go_out=../.. --go_opt=paths=source_relative --go-grpc_out=../.. --go-grpc_opt=paths=source_relative internal/report/contents.proto
 
 // The results of a [Finding].
 const (

@@ -28,28 +28,42 @@ func GatherAll[Resp any, P interface {
 ) (map[string]*Resp, map[string]error) {
 	responses := make(map[string]*Resp)
 	failures := make(map[string]error)
+	GatherEach[Resp, P](ctx, e, members, method, req, func(member string, resp *Resp, err error) {
+		if err != nil {
+			failures[member] = err
+		} else {
+			responses[member] = resp
+		}
+	}, opts...)
+	return responses, failures
+}
+
+// GatherEach is like [GatherAll], but passes each result to receive, one at a time, and keeps none in memory. The
+// response is valid only if the error is nil.
+func GatherEach[Resp any, P interface {
+	*Resp
+	proto.Message
+}](
+	ctx context.Context, e *Endpoint, members []string, method string, req proto.Message,
+	receive func(member string, resp *Resp, err error), opts ...grpc.CallOption,
+) {
 	f := &fanout{endpoint: e, method: method, timeouts: timeoutsOf(defaultAckTimeout, opts)}
 	f.receive = func(member string, encoded []byte, err error) {
 		resp := new(Resp)
 		if err == nil {
 			err = proto.Unmarshal(encoded, P(resp))
 		}
-		if err != nil {
-			failures[member] = err
-		} else {
-			responses[member] = resp
-		}
+		receive(member, resp, err)
 	}
 	var err error
 	f.request, err = proto.Marshal(req)
 	if err != nil {
 		for _, member := range members {
-			failures[member] = err
+			receive(member, nil, err)
 		}
-		return responses, failures
+		return
 	}
 	f.run(ctx, members)
-	return responses, failures
 }
 
 // A fanout is one member's part in a call to many.

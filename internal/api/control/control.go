@@ -43,6 +43,9 @@ type Node interface {
 	Waits(ctx context.Context) (*controlpb.WaitsReply, error)
 	// Status describes the node and its view of the cluster.
 	Status(ctx context.Context) (*report.Status, error)
+	// Contents lists what the cluster caches in the directory uri, or everything if uri is empty. It calls progress
+	// periodically while members scan their caches.
+	Contents(ctx context.Context, uri string, progress func(*report.ScanProgress) error) (*report.Contents, error)
 	// Refresh invalidates the cached metadata under uri on all nodes. An s3:// URI does not name its endpoint, so
 	// Refresh covers every S3 endpoint that this node uses. If endpoint is not empty, Refresh covers it too.
 	Refresh(ctx context.Context, uri, endpoint string) (objects.RefreshResult, error)

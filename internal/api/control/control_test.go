@@ -61,6 +61,9 @@ func (f *fakeNode) Status(context.Context) (*report.Status, error)       { retur
 func (f *fakeNode) Refresh(context.Context, string, string) (objects.RefreshResult, error) {
 	return objects.RefreshResult{Invalidated: 42, Deferred: []string{"n1"}}, f.err
 }
+func (f *fakeNode) Contents(context.Context, string, func(*report.ScanProgress) error) (*report.Contents, error) {
+	return &report.Contents{}, f.err
+}
 func (f *fakeNode) Doctor(context.Context, doctor.Request) (*report.Diagnosis, error) {
 	return &report.Diagnosis{}, f.err
 }

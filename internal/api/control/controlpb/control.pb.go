@@ -797,6 +797,103 @@ func (x *StatusReply) GetStatus() *report.Status {
 	return nil
 }
 
+type ContentsRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"` // empty for everything
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ContentsRequest) Reset() {
+	*x = ContentsRequest{}
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[15]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ContentsRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ContentsRequest) ProtoMessage() {}
+
+func (x *ContentsRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[15]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ContentsRequest.ProtoReflect.Descriptor instead.
+func (*ContentsRequest) Descriptor() ([]byte, []int) {
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{15}
+}
+
+func (x *ContentsRequest) GetUri() string {
+	if x != nil {
+		return x.Uri
+	}
+	return ""
+}
+
+// A ContentsReply has one of its fields set. The last reply has the contents.
+type ContentsReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Progress      *report.ScanProgress   `protobuf:"bytes,1,opt,name=progress,proto3" json:"progress,omitempty"`
+	Contents      *report.Contents       `protobuf:"bytes,2,opt,name=contents,proto3" json:"contents,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ContentsReply) Reset() {
+	*x = ContentsReply{}
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[16]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ContentsReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ContentsReply) ProtoMessage() {}
+
+func (x *ContentsReply) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[16]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ContentsReply.ProtoReflect.Descriptor instead.
+func (*ContentsReply) Descriptor() ([]byte, []int) {
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{16}
+}
+
+func (x *ContentsReply) GetProgress() *report.ScanProgress {
+	if x != nil {
+		return x.Progress
+	}
+	return nil
+}
+
+func (x *ContentsReply) GetContents() *report.Contents {
+	if x != nil {
+		return x.Contents
+	}
+	return nil
+}
+
 type RefreshRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`
@@ -807,7 +904,7 @@ type RefreshRequest struct {
 
 func (x *RefreshRequest) Reset() {
 	*x = RefreshRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[15]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -819,7 +916,7 @@ func (x *RefreshRequest) String() string {
 func (*RefreshRequest) ProtoMessage() {}
 
 func (x *RefreshRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[15]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -832,7 +929,7 @@ func (x *RefreshRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshRequest.ProtoReflect.Descriptor instead.
 func (*RefreshRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{15}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *RefreshRequest) GetUri() string {
@@ -859,7 +956,7 @@ type RefreshReply struct {
 
 func (x *RefreshReply) Reset() {
 	*x = RefreshReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[16]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -871,7 +968,7 @@ func (x *RefreshReply) String() string {
 func (*RefreshReply) ProtoMessage() {}
 
 func (x *RefreshReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[16]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -884,7 +981,7 @@ func (x *RefreshReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RefreshReply.ProtoReflect.Descriptor instead.
 func (*RefreshReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{16}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *RefreshReply) GetInvalidated() int64 {
@@ -913,7 +1010,7 @@ type ListRequest struct {
 
 func (x *ListRequest) Reset() {
 	*x = ListRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[17]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -925,7 +1022,7 @@ func (x *ListRequest) String() string {
 func (*ListRequest) ProtoMessage() {}
 
 func (x *ListRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[17]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -938,7 +1035,7 @@ func (x *ListRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListRequest.ProtoReflect.Descriptor instead.
 func (*ListRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{17}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *ListRequest) GetUri() string {
@@ -979,7 +1076,7 @@ type ListReply struct {
 
 func (x *ListReply) Reset() {
 	*x = ListReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[18]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -991,7 +1088,7 @@ func (x *ListReply) String() string {
 func (*ListReply) ProtoMessage() {}
 
 func (x *ListReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[18]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1004,7 +1101,7 @@ func (x *ListReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListReply.ProtoReflect.Descriptor instead.
 func (*ListReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{18}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *ListReply) GetEntries() []*Entry {
@@ -1027,7 +1124,7 @@ type Entry struct {
 
 func (x *Entry) Reset() {
 	*x = Entry{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[19]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1039,7 +1136,7 @@ func (x *Entry) String() string {
 func (*Entry) ProtoMessage() {}
 
 func (x *Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[19]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1052,7 +1149,7 @@ func (x *Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Entry.ProtoReflect.Descriptor instead.
 func (*Entry) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{19}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Entry) GetName() []byte {
@@ -1104,7 +1201,7 @@ type ReadRequest struct {
 
 func (x *ReadRequest) Reset() {
 	*x = ReadRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[20]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1116,7 +1213,7 @@ func (x *ReadRequest) String() string {
 func (*ReadRequest) ProtoMessage() {}
 
 func (x *ReadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[20]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1129,7 +1226,7 @@ func (x *ReadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadRequest.ProtoReflect.Descriptor instead.
 func (*ReadRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{20}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *ReadRequest) GetUri() string {
@@ -1188,7 +1285,7 @@ type ReadReply struct {
 
 func (x *ReadReply) Reset() {
 	*x = ReadReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[21]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1200,7 +1297,7 @@ func (x *ReadReply) String() string {
 func (*ReadReply) ProtoMessage() {}
 
 func (x *ReadReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[21]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1213,7 +1310,7 @@ func (x *ReadReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReadReply.ProtoReflect.Descriptor instead.
 func (*ReadReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{21}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *ReadReply) GetSize() int64 {
@@ -1252,7 +1349,7 @@ type VersionRequest struct {
 
 func (x *VersionRequest) Reset() {
 	*x = VersionRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[22]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1264,7 +1361,7 @@ func (x *VersionRequest) String() string {
 func (*VersionRequest) ProtoMessage() {}
 
 func (x *VersionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[22]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1277,7 +1374,7 @@ func (x *VersionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionRequest.ProtoReflect.Descriptor instead.
 func (*VersionRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{22}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{24}
 }
 
 type VersionReply struct {
@@ -1290,7 +1387,7 @@ type VersionReply struct {
 
 func (x *VersionReply) Reset() {
 	*x = VersionReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[23]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1302,7 +1399,7 @@ func (x *VersionReply) String() string {
 func (*VersionReply) ProtoMessage() {}
 
 func (x *VersionReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[23]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1315,7 +1412,7 @@ func (x *VersionReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use VersionReply.ProtoReflect.Descriptor instead.
 func (*VersionReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{23}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *VersionReply) GetVersion() string {
@@ -1340,7 +1437,7 @@ type DrainRequest struct {
 
 func (x *DrainRequest) Reset() {
 	*x = DrainRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[24]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1352,7 +1449,7 @@ func (x *DrainRequest) String() string {
 func (*DrainRequest) ProtoMessage() {}
 
 func (x *DrainRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[24]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1365,7 +1462,7 @@ func (x *DrainRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainRequest.ProtoReflect.Descriptor instead.
 func (*DrainRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{24}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{26}
 }
 
 // DrainReply reports the progress of the migration.
@@ -1383,7 +1480,7 @@ type DrainReply struct {
 
 func (x *DrainReply) Reset() {
 	*x = DrainReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[25]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1395,7 +1492,7 @@ func (x *DrainReply) String() string {
 func (*DrainReply) ProtoMessage() {}
 
 func (x *DrainReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[25]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1408,7 +1505,7 @@ func (x *DrainReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DrainReply.ProtoReflect.Descriptor instead.
 func (*DrainReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{25}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *DrainReply) GetDoneBytes() int64 {
@@ -1462,7 +1559,7 @@ type SetLeavingRequest struct {
 
 func (x *SetLeavingRequest) Reset() {
 	*x = SetLeavingRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[26]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1474,7 +1571,7 @@ func (x *SetLeavingRequest) String() string {
 func (*SetLeavingRequest) ProtoMessage() {}
 
 func (x *SetLeavingRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[26]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1487,7 +1584,7 @@ func (x *SetLeavingRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLeavingRequest.ProtoReflect.Descriptor instead.
 func (*SetLeavingRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{26}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *SetLeavingRequest) GetLeaving() bool {
@@ -1505,7 +1602,7 @@ type SetLeavingReply struct {
 
 func (x *SetLeavingReply) Reset() {
 	*x = SetLeavingReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[27]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1517,7 +1614,7 @@ func (x *SetLeavingReply) String() string {
 func (*SetLeavingReply) ProtoMessage() {}
 
 func (x *SetLeavingReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[27]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1530,7 +1627,7 @@ func (x *SetLeavingReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetLeavingReply.ProtoReflect.Descriptor instead.
 func (*SetLeavingReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{27}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{29}
 }
 
 type DoctorRequest struct {
@@ -1545,7 +1642,7 @@ type DoctorRequest struct {
 
 func (x *DoctorRequest) Reset() {
 	*x = DoctorRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[28]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1557,7 +1654,7 @@ func (x *DoctorRequest) String() string {
 func (*DoctorRequest) ProtoMessage() {}
 
 func (x *DoctorRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[28]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1570,7 +1667,7 @@ func (x *DoctorRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DoctorRequest.ProtoReflect.Descriptor instead.
 func (*DoctorRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{28}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *DoctorRequest) GetUri() string {
@@ -1610,7 +1707,7 @@ type DoctorReply struct {
 
 func (x *DoctorReply) Reset() {
 	*x = DoctorReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[29]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1622,7 +1719,7 @@ func (x *DoctorReply) String() string {
 func (*DoctorReply) ProtoMessage() {}
 
 func (x *DoctorReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[29]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1635,7 +1732,7 @@ func (x *DoctorReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DoctorReply.ProtoReflect.Descriptor instead.
 func (*DoctorReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{29}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *DoctorReply) GetDiagnosis() *report.Diagnosis {
@@ -1653,7 +1750,7 @@ type SettingsRequest struct {
 
 func (x *SettingsRequest) Reset() {
 	*x = SettingsRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[30]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1665,7 +1762,7 @@ func (x *SettingsRequest) String() string {
 func (*SettingsRequest) ProtoMessage() {}
 
 func (x *SettingsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[30]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1678,7 +1775,7 @@ func (x *SettingsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingsRequest.ProtoReflect.Descriptor instead.
 func (*SettingsRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{30}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{32}
 }
 
 // SettingsReply lets a command compare its settings with the node's. The Go type
@@ -1702,7 +1799,7 @@ type SettingsReply struct {
 
 func (x *SettingsReply) Reset() {
 	*x = SettingsReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[31]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1714,7 +1811,7 @@ func (x *SettingsReply) String() string {
 func (*SettingsReply) ProtoMessage() {}
 
 func (x *SettingsReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[31]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1727,7 +1824,7 @@ func (x *SettingsReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SettingsReply.ProtoReflect.Descriptor instead.
 func (*SettingsReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{31}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *SettingsReply) GetOptions() map[string]string {
@@ -1818,7 +1915,7 @@ type RenewRequest struct {
 
 func (x *RenewRequest) Reset() {
 	*x = RenewRequest{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[32]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1830,7 +1927,7 @@ func (x *RenewRequest) String() string {
 func (*RenewRequest) ProtoMessage() {}
 
 func (x *RenewRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[32]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1843,7 +1940,7 @@ func (x *RenewRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewRequest.ProtoReflect.Descriptor instead.
 func (*RenewRequest) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{32}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *RenewRequest) GetDir() string {
@@ -1875,7 +1972,7 @@ type RenewReply struct {
 
 func (x *RenewReply) Reset() {
 	*x = RenewReply{}
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[33]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1887,7 +1984,7 @@ func (x *RenewReply) String() string {
 func (*RenewReply) ProtoMessage() {}
 
 func (x *RenewReply) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[33]
+	mi := &file_internal_api_control_controlpb_control_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1900,14 +1997,14 @@ func (x *RenewReply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RenewReply.ProtoReflect.Descriptor instead.
 func (*RenewReply) Descriptor() ([]byte, []int) {
-	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{33}
+	return file_internal_api_control_controlpb_control_proto_rawDescGZIP(), []int{35}
 }
 
 var File_internal_api_control_controlpb_control_proto protoreflect.FileDescriptor
 
 const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\n" +
-	",internal/api/control/controlpb/control.proto\x12\x14shardwell.control.v1\x1a\x1cinternal/report/report.proto\"\xf9\x02\n" +
+	",internal/api/control/controlpb/control.proto\x12\x14shardwell.control.v1\x1a\x1einternal/report/contents.proto\x1a\x1cinternal/report/report.proto\"\xf9\x02\n" +
 	"\fMountRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x10\n" +
 	"\x03dir\x18\x02 \x01(\tR\x03dir\x12I\n" +
@@ -1969,7 +2066,12 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"\x0f\n" +
 	"\rStatusRequest\"B\n" +
 	"\vStatusReply\x123\n" +
-	"\x06status\x18\x01 \x01(\v2\x1b.shardwell.report.v1.StatusR\x06status\">\n" +
+	"\x06status\x18\x01 \x01(\v2\x1b.shardwell.report.v1.StatusR\x06status\"#\n" +
+	"\x0fContentsRequest\x12\x10\n" +
+	"\x03uri\x18\x01 \x01(\tR\x03uri\"\x89\x01\n" +
+	"\rContentsReply\x12=\n" +
+	"\bprogress\x18\x01 \x01(\v2!.shardwell.report.v1.ScanProgressR\bprogress\x129\n" +
+	"\bcontents\x18\x02 \x01(\v2\x1d.shardwell.report.v1.ContentsR\bcontents\">\n" +
 	"\x0eRefreshRequest\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x1a\n" +
 	"\bendpoint\x18\x02 \x01(\tR\bendpoint\"L\n" +
@@ -2065,8 +2167,7 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\bprevious\x18\x02 \x01(\v2!.shardwell.control.v1.CredentialsR\bprevious\x125\n" +
 	"\x04next\x18\x03 \x01(\v2!.shardwell.control.v1.CredentialsR\x04next\"\f\n" +
 	"\n" +
-	"RenewReply2\xb8\n" +
-	"\n" +
+	"RenewReply2\x92\v\n" +
 	"\aControl\x12M\n" +
 	"\x05Mount\x12\".shardwell.control.v1.MountRequest\x1a .shardwell.control.v1.MountReply\x12P\n" +
 	"\x06Umount\x12#.shardwell.control.v1.UmountRequest\x1a!.shardwell.control.v1.UmountReply\x12S\n" +
@@ -2074,7 +2175,8 @@ const file_internal_api_control_controlpb_control_proto_rawDesc = "" +
 	"\tStoreLogs\x12&.shardwell.control.v1.StoreLogsRequest\x1a$.shardwell.control.v1.StoreLogsReply\x12M\n" +
 	"\x05Usage\x12\".shardwell.control.v1.UsageRequest\x1a .shardwell.control.v1.UsageReply\x12M\n" +
 	"\x05Waits\x12\".shardwell.control.v1.WaitsRequest\x1a .shardwell.control.v1.WaitsReply\x12P\n" +
-	"\x06Status\x12#.shardwell.control.v1.StatusRequest\x1a!.shardwell.control.v1.StatusReply\x12S\n" +
+	"\x06Status\x12#.shardwell.control.v1.StatusRequest\x1a!.shardwell.control.v1.StatusReply\x12X\n" +
+	"\bContents\x12%.shardwell.control.v1.ContentsRequest\x1a#.shardwell.control.v1.ContentsReply0\x01\x12S\n" +
 	"\aRefresh\x12$.shardwell.control.v1.RefreshRequest\x1a\".shardwell.control.v1.RefreshReply\x12L\n" +
 	"\x04List\x12!.shardwell.control.v1.ListRequest\x1a\x1f.shardwell.control.v1.ListReply0\x01\x12L\n" +
 	"\x04Read\x12!.shardwell.control.v1.ReadRequest\x1a\x1f.shardwell.control.v1.ReadReply0\x01\x12S\n" +
@@ -2098,109 +2200,117 @@ func file_internal_api_control_controlpb_control_proto_rawDescGZIP() []byte {
 	return file_internal_api_control_controlpb_control_proto_rawDescData
 }
 
-var file_internal_api_control_controlpb_control_proto_msgTypes = make([]protoimpl.MessageInfo, 42)
+var file_internal_api_control_controlpb_control_proto_msgTypes = make([]protoimpl.MessageInfo, 44)
 var file_internal_api_control_controlpb_control_proto_goTypes = []any{
-	(*MountRequest)(nil),      // 0: shardwell.control.v1.MountRequest
-	(*Credentials)(nil),       // 1: shardwell.control.v1.Credentials
-	(*MountReply)(nil),        // 2: shardwell.control.v1.MountReply
-	(*UmountRequest)(nil),     // 3: shardwell.control.v1.UmountRequest
-	(*UmountReply)(nil),       // 4: shardwell.control.v1.UmountReply
-	(*ReleaseRequest)(nil),    // 5: shardwell.control.v1.ReleaseRequest
-	(*ReleaseReply)(nil),      // 6: shardwell.control.v1.ReleaseReply
-	(*StoreLogsRequest)(nil),  // 7: shardwell.control.v1.StoreLogsRequest
-	(*StoreLogsReply)(nil),    // 8: shardwell.control.v1.StoreLogsReply
-	(*UsageRequest)(nil),      // 9: shardwell.control.v1.UsageRequest
-	(*UsageReply)(nil),        // 10: shardwell.control.v1.UsageReply
-	(*WaitsRequest)(nil),      // 11: shardwell.control.v1.WaitsRequest
-	(*WaitsReply)(nil),        // 12: shardwell.control.v1.WaitsReply
-	(*StatusRequest)(nil),     // 13: shardwell.control.v1.StatusRequest
-	(*StatusReply)(nil),       // 14: shardwell.control.v1.StatusReply
-	(*RefreshRequest)(nil),    // 15: shardwell.control.v1.RefreshRequest
-	(*RefreshReply)(nil),      // 16: shardwell.control.v1.RefreshReply
-	(*ListRequest)(nil),       // 17: shardwell.control.v1.ListRequest
-	(*ListReply)(nil),         // 18: shardwell.control.v1.ListReply
-	(*Entry)(nil),             // 19: shardwell.control.v1.Entry
-	(*ReadRequest)(nil),       // 20: shardwell.control.v1.ReadRequest
-	(*ReadReply)(nil),         // 21: shardwell.control.v1.ReadReply
-	(*VersionRequest)(nil),    // 22: shardwell.control.v1.VersionRequest
-	(*VersionReply)(nil),      // 23: shardwell.control.v1.VersionReply
-	(*DrainRequest)(nil),      // 24: shardwell.control.v1.DrainRequest
-	(*DrainReply)(nil),        // 25: shardwell.control.v1.DrainReply
-	(*SetLeavingRequest)(nil), // 26: shardwell.control.v1.SetLeavingRequest
-	(*SetLeavingReply)(nil),   // 27: shardwell.control.v1.SetLeavingReply
-	(*DoctorRequest)(nil),     // 28: shardwell.control.v1.DoctorRequest
-	(*DoctorReply)(nil),       // 29: shardwell.control.v1.DoctorReply
-	(*SettingsRequest)(nil),   // 30: shardwell.control.v1.SettingsRequest
-	(*SettingsReply)(nil),     // 31: shardwell.control.v1.SettingsReply
-	(*RenewRequest)(nil),      // 32: shardwell.control.v1.RenewRequest
-	(*RenewReply)(nil),        // 33: shardwell.control.v1.RenewReply
-	nil,                       // 34: shardwell.control.v1.MountRequest.OptionsEntry
-	nil,                       // 35: shardwell.control.v1.WaitsReply.ByDirEntry
-	nil,                       // 36: shardwell.control.v1.WaitsReply.FailedSavesEntry
-	nil,                       // 37: shardwell.control.v1.ListRequest.OptionsEntry
-	nil,                       // 38: shardwell.control.v1.ReadRequest.OptionsEntry
-	nil,                       // 39: shardwell.control.v1.DoctorRequest.OptionsEntry
-	nil,                       // 40: shardwell.control.v1.SettingsReply.OptionsEntry
-	nil,                       // 41: shardwell.control.v1.SettingsReply.CloudDigestsEntry
-	(*report.Status)(nil),     // 42: shardwell.report.v1.Status
-	(*report.Diagnosis)(nil),  // 43: shardwell.report.v1.Diagnosis
+	(*MountRequest)(nil),        // 0: shardwell.control.v1.MountRequest
+	(*Credentials)(nil),         // 1: shardwell.control.v1.Credentials
+	(*MountReply)(nil),          // 2: shardwell.control.v1.MountReply
+	(*UmountRequest)(nil),       // 3: shardwell.control.v1.UmountRequest
+	(*UmountReply)(nil),         // 4: shardwell.control.v1.UmountReply
+	(*ReleaseRequest)(nil),      // 5: shardwell.control.v1.ReleaseRequest
+	(*ReleaseReply)(nil),        // 6: shardwell.control.v1.ReleaseReply
+	(*StoreLogsRequest)(nil),    // 7: shardwell.control.v1.StoreLogsRequest
+	(*StoreLogsReply)(nil),      // 8: shardwell.control.v1.StoreLogsReply
+	(*UsageRequest)(nil),        // 9: shardwell.control.v1.UsageRequest
+	(*UsageReply)(nil),          // 10: shardwell.control.v1.UsageReply
+	(*WaitsRequest)(nil),        // 11: shardwell.control.v1.WaitsRequest
+	(*WaitsReply)(nil),          // 12: shardwell.control.v1.WaitsReply
+	(*StatusRequest)(nil),       // 13: shardwell.control.v1.StatusRequest
+	(*StatusReply)(nil),         // 14: shardwell.control.v1.StatusReply
+	(*ContentsRequest)(nil),     // 15: shardwell.control.v1.ContentsRequest
+	(*ContentsReply)(nil),       // 16: shardwell.control.v1.ContentsReply
+	(*RefreshRequest)(nil),      // 17: shardwell.control.v1.RefreshRequest
+	(*RefreshReply)(nil),        // 18: shardwell.control.v1.RefreshReply
+	(*ListRequest)(nil),         // 19: shardwell.control.v1.ListRequest
+	(*ListReply)(nil),           // 20: shardwell.control.v1.ListReply
+	(*Entry)(nil),               // 21: shardwell.control.v1.Entry
+	(*ReadRequest)(nil),         // 22: shardwell.control.v1.ReadRequest
+	(*ReadReply)(nil),           // 23: shardwell.control.v1.ReadReply
+	(*VersionRequest)(nil),      // 24: shardwell.control.v1.VersionRequest
+	(*VersionReply)(nil),        // 25: shardwell.control.v1.VersionReply
+	(*DrainRequest)(nil),        // 26: shardwell.control.v1.DrainRequest
+	(*DrainReply)(nil),          // 27: shardwell.control.v1.DrainReply
+	(*SetLeavingRequest)(nil),   // 28: shardwell.control.v1.SetLeavingRequest
+	(*SetLeavingReply)(nil),     // 29: shardwell.control.v1.SetLeavingReply
+	(*DoctorRequest)(nil),       // 30: shardwell.control.v1.DoctorRequest
+	(*DoctorReply)(nil),         // 31: shardwell.control.v1.DoctorReply
+	(*SettingsRequest)(nil),     // 32: shardwell.control.v1.SettingsRequest
+	(*SettingsReply)(nil),       // 33: shardwell.control.v1.SettingsReply
+	(*RenewRequest)(nil),        // 34: shardwell.control.v1.RenewRequest
+	(*RenewReply)(nil),          // 35: shardwell.control.v1.RenewReply
+	nil,                         // 36: shardwell.control.v1.MountRequest.OptionsEntry
+	nil,                         // 37: shardwell.control.v1.WaitsReply.ByDirEntry
+	nil,                         // 38: shardwell.control.v1.WaitsReply.FailedSavesEntry
+	nil,                         // 39: shardwell.control.v1.ListRequest.OptionsEntry
+	nil,                         // 40: shardwell.control.v1.ReadRequest.OptionsEntry
+	nil,                         // 41: shardwell.control.v1.DoctorRequest.OptionsEntry
+	nil,                         // 42: shardwell.control.v1.SettingsReply.OptionsEntry
+	nil,                         // 43: shardwell.control.v1.SettingsReply.CloudDigestsEntry
+	(*report.Status)(nil),       // 44: shardwell.report.v1.Status
+	(*report.ScanProgress)(nil), // 45: shardwell.report.v1.ScanProgress
+	(*report.Contents)(nil),     // 46: shardwell.report.v1.Contents
+	(*report.Diagnosis)(nil),    // 47: shardwell.report.v1.Diagnosis
 }
 var file_internal_api_control_controlpb_control_proto_depIdxs = []int32{
-	34, // 0: shardwell.control.v1.MountRequest.options:type_name -> shardwell.control.v1.MountRequest.OptionsEntry
+	36, // 0: shardwell.control.v1.MountRequest.options:type_name -> shardwell.control.v1.MountRequest.OptionsEntry
 	1,  // 1: shardwell.control.v1.MountRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	35, // 2: shardwell.control.v1.WaitsReply.by_dir:type_name -> shardwell.control.v1.WaitsReply.ByDirEntry
-	36, // 3: shardwell.control.v1.WaitsReply.failed_saves:type_name -> shardwell.control.v1.WaitsReply.FailedSavesEntry
-	42, // 4: shardwell.control.v1.StatusReply.status:type_name -> shardwell.report.v1.Status
-	37, // 5: shardwell.control.v1.ListRequest.options:type_name -> shardwell.control.v1.ListRequest.OptionsEntry
-	1,  // 6: shardwell.control.v1.ListRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	19, // 7: shardwell.control.v1.ListReply.entries:type_name -> shardwell.control.v1.Entry
-	38, // 8: shardwell.control.v1.ReadRequest.options:type_name -> shardwell.control.v1.ReadRequest.OptionsEntry
-	1,  // 9: shardwell.control.v1.ReadRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	19, // 10: shardwell.control.v1.ReadRequest.listed:type_name -> shardwell.control.v1.Entry
-	39, // 11: shardwell.control.v1.DoctorRequest.options:type_name -> shardwell.control.v1.DoctorRequest.OptionsEntry
-	1,  // 12: shardwell.control.v1.DoctorRequest.credentials:type_name -> shardwell.control.v1.Credentials
-	43, // 13: shardwell.control.v1.DoctorReply.diagnosis:type_name -> shardwell.report.v1.Diagnosis
-	40, // 14: shardwell.control.v1.SettingsReply.options:type_name -> shardwell.control.v1.SettingsReply.OptionsEntry
-	41, // 15: shardwell.control.v1.SettingsReply.cloud_digests:type_name -> shardwell.control.v1.SettingsReply.CloudDigestsEntry
-	1,  // 16: shardwell.control.v1.RenewRequest.previous:type_name -> shardwell.control.v1.Credentials
-	1,  // 17: shardwell.control.v1.RenewRequest.next:type_name -> shardwell.control.v1.Credentials
-	0,  // 18: shardwell.control.v1.Control.Mount:input_type -> shardwell.control.v1.MountRequest
-	3,  // 19: shardwell.control.v1.Control.Umount:input_type -> shardwell.control.v1.UmountRequest
-	5,  // 20: shardwell.control.v1.Control.Release:input_type -> shardwell.control.v1.ReleaseRequest
-	7,  // 21: shardwell.control.v1.Control.StoreLogs:input_type -> shardwell.control.v1.StoreLogsRequest
-	9,  // 22: shardwell.control.v1.Control.Usage:input_type -> shardwell.control.v1.UsageRequest
-	11, // 23: shardwell.control.v1.Control.Waits:input_type -> shardwell.control.v1.WaitsRequest
-	13, // 24: shardwell.control.v1.Control.Status:input_type -> shardwell.control.v1.StatusRequest
-	15, // 25: shardwell.control.v1.Control.Refresh:input_type -> shardwell.control.v1.RefreshRequest
-	17, // 26: shardwell.control.v1.Control.List:input_type -> shardwell.control.v1.ListRequest
-	20, // 27: shardwell.control.v1.Control.Read:input_type -> shardwell.control.v1.ReadRequest
-	22, // 28: shardwell.control.v1.Control.Version:input_type -> shardwell.control.v1.VersionRequest
-	24, // 29: shardwell.control.v1.Control.Drain:input_type -> shardwell.control.v1.DrainRequest
-	26, // 30: shardwell.control.v1.Control.SetLeaving:input_type -> shardwell.control.v1.SetLeavingRequest
-	28, // 31: shardwell.control.v1.Control.Doctor:input_type -> shardwell.control.v1.DoctorRequest
-	30, // 32: shardwell.control.v1.Control.Settings:input_type -> shardwell.control.v1.SettingsRequest
-	32, // 33: shardwell.control.v1.Control.Renew:input_type -> shardwell.control.v1.RenewRequest
-	2,  // 34: shardwell.control.v1.Control.Mount:output_type -> shardwell.control.v1.MountReply
-	4,  // 35: shardwell.control.v1.Control.Umount:output_type -> shardwell.control.v1.UmountReply
-	6,  // 36: shardwell.control.v1.Control.Release:output_type -> shardwell.control.v1.ReleaseReply
-	8,  // 37: shardwell.control.v1.Control.StoreLogs:output_type -> shardwell.control.v1.StoreLogsReply
-	10, // 38: shardwell.control.v1.Control.Usage:output_type -> shardwell.control.v1.UsageReply
-	12, // 39: shardwell.control.v1.Control.Waits:output_type -> shardwell.control.v1.WaitsReply
-	14, // 40: shardwell.control.v1.Control.Status:output_type -> shardwell.control.v1.StatusReply
-	16, // 41: shardwell.control.v1.Control.Refresh:output_type -> shardwell.control.v1.RefreshReply
-	18, // 42: shardwell.control.v1.Control.List:output_type -> shardwell.control.v1.ListReply
-	21, // 43: shardwell.control.v1.Control.Read:output_type -> shardwell.control.v1.ReadReply
-	23, // 44: shardwell.control.v1.Control.Version:output_type -> shardwell.control.v1.VersionReply
-	25, // 45: shardwell.control.v1.Control.Drain:output_type -> shardwell.control.v1.DrainReply
-	27, // 46: shardwell.control.v1.Control.SetLeaving:output_type -> shardwell.control.v1.SetLeavingReply
-	29, // 47: shardwell.control.v1.Control.Doctor:output_type -> shardwell.control.v1.DoctorReply
-	31, // 48: shardwell.control.v1.Control.Settings:output_type -> shardwell.control.v1.SettingsReply
-	33, // 49: shardwell.control.v1.Control.Renew:output_type -> shardwell.control.v1.RenewReply
-	34, // [34:50] is the sub-list for method output_type
-	18, // [18:34] is the sub-list for method input_type
-	18, // [18:18] is the sub-list for extension type_name
-	18, // [18:18] is the sub-list for extension extendee
-	0,  // [0:18] is the sub-list for field type_name
+	37, // 2: shardwell.control.v1.WaitsReply.by_dir:type_name -> shardwell.control.v1.WaitsReply.ByDirEntry
+	38, // 3: shardwell.control.v1.WaitsReply.failed_saves:type_name -> shardwell.control.v1.WaitsReply.FailedSavesEntry
+	44, // 4: shardwell.control.v1.StatusReply.status:type_name -> shardwell.report.v1.Status
+	45, // 5: shardwell.control.v1.ContentsReply.progress:type_name -> shardwell.report.v1.ScanProgress
+	46, // 6: shardwell.control.v1.ContentsReply.contents:type_name -> shardwell.report.v1.Contents
+	39, // 7: shardwell.control.v1.ListRequest.options:type_name -> shardwell.control.v1.ListRequest.OptionsEntry
+	1,  // 8: shardwell.control.v1.ListRequest.credentials:type_name -> shardwell.control.v1.Credentials
+	21, // 9: shardwell.control.v1.ListReply.entries:type_name -> shardwell.control.v1.Entry
+	40, // 10: shardwell.control.v1.ReadRequest.options:type_name -> shardwell.control.v1.ReadRequest.OptionsEntry
+	1,  // 11: shardwell.control.v1.ReadRequest.credentials:type_name -> shardwell.control.v1.Credentials
+	21, // 12: shardwell.control.v1.ReadRequest.listed:type_name -> shardwell.control.v1.Entry
+	41, // 13: shardwell.control.v1.DoctorRequest.options:type_name -> shardwell.control.v1.DoctorRequest.OptionsEntry
+	1,  // 14: shardwell.control.v1.DoctorRequest.credentials:type_name -> shardwell.control.v1.Credentials
+	47, // 15: shardwell.control.v1.DoctorReply.diagnosis:type_name -> shardwell.report.v1.Diagnosis
+	42, // 16: shardwell.control.v1.SettingsReply.options:type_name -> shardwell.control.v1.SettingsReply.OptionsEntry
+	43, // 17: shardwell.control.v1.SettingsReply.cloud_digests:type_name -> shardwell.control.v1.SettingsReply.CloudDigestsEntry
+	1,  // 18: shardwell.control.v1.RenewRequest.previous:type_name -> shardwell.control.v1.Credentials
+	1,  // 19: shardwell.control.v1.RenewRequest.next:type_name -> shardwell.control.v1.Credentials
+	0,  // 20: shardwell.control.v1.Control.Mount:input_type -> shardwell.control.v1.MountRequest
+	3,  // 21: shardwell.control.v1.Control.Umount:input_type -> shardwell.control.v1.UmountRequest
+	5,  // 22: shardwell.control.v1.Control.Release:input_type -> shardwell.control.v1.ReleaseRequest
+	7,  // 23: shardwell.control.v1.Control.StoreLogs:input_type -> shardwell.control.v1.StoreLogsRequest
+	9,  // 24: shardwell.control.v1.Control.Usage:input_type -> shardwell.control.v1.UsageRequest
+	11, // 25: shardwell.control.v1.Control.Waits:input_type -> shardwell.control.v1.WaitsRequest
+	13, // 26: shardwell.control.v1.Control.Status:input_type -> shardwell.control.v1.StatusRequest
+	15, // 27: shardwell.control.v1.Control.Contents:input_type -> shardwell.control.v1.ContentsRequest
+	17, // 28: shardwell.control.v1.Control.Refresh:input_type -> shardwell.control.v1.RefreshRequest
+	19, // 29: shardwell.control.v1.Control.List:input_type -> shardwell.control.v1.ListRequest
+	22, // 30: shardwell.control.v1.Control.Read:input_type -> shardwell.control.v1.ReadRequest
+	24, // 31: shardwell.control.v1.Control.Version:input_type -> shardwell.control.v1.VersionRequest
+	26, // 32: shardwell.control.v1.Control.Drain:input_type -> shardwell.control.v1.DrainRequest
+	28, // 33: shardwell.control.v1.Control.SetLeaving:input_type -> shardwell.control.v1.SetLeavingRequest
+	30, // 34: shardwell.control.v1.Control.Doctor:input_type -> shardwell.control.v1.DoctorRequest
+	32, // 35: shardwell.control.v1.Control.Settings:input_type -> shardwell.control.v1.SettingsRequest
+	34, // 36: shardwell.control.v1.Control.Renew:input_type -> shardwell.control.v1.RenewRequest
+	2,  // 37: shardwell.control.v1.Control.Mount:output_type -> shardwell.control.v1.MountReply
+	4,  // 38: shardwell.control.v1.Control.Umount:output_type -> shardwell.control.v1.UmountReply
+	6,  // 39: shardwell.control.v1.Control.Release:output_type -> shardwell.control.v1.ReleaseReply
+	8,  // 40: shardwell.control.v1.Control.StoreLogs:output_type -> shardwell.control.v1.StoreLogsReply
+	10, // 41: shardwell.control.v1.Control.Usage:output_type -> shardwell.control.v1.UsageReply
+	12, // 42: shardwell.control.v1.Control.Waits:output_type -> shardwell.control.v1.WaitsReply
+	14, // 43: shardwell.control.v1.Control.Status:output_type -> shardwell.control.v1.StatusReply
+	16, // 44: shardwell.control.v1.Control.Contents:output_type -> shardwell.control.v1.ContentsReply
+	18, // 45: shardwell.control.v1.Control.Refresh:output_type -> shardwell.control.v1.RefreshReply
+	20, // 46: shardwell.control.v1.Control.List:output_type -> shardwell.control.v1.ListReply
+	23, // 47: shardwell.control.v1.Control.Read:output_type -> shardwell.control.v1.ReadReply
+	25, // 48: shardwell.control.v1.Control.Version:output_type -> shardwell.control.v1.VersionReply
+	27, // 49: shardwell.control.v1.Control.Drain:output_type -> shardwell.control.v1.DrainReply
+	29, // 50: shardwell.control.v1.Control.SetLeaving:output_type -> shardwell.control.v1.SetLeavingReply
+	31, // 51: shardwell.control.v1.Control.Doctor:output_type -> shardwell.control.v1.DoctorReply
+	33, // 52: shardwell.control.v1.Control.Settings:output_type -> shardwell.control.v1.SettingsReply
+	35, // 53: shardwell.control.v1.Control.Renew:output_type -> shardwell.control.v1.RenewReply
+	37, // [37:54] is the sub-list for method output_type
+	20, // [20:37] is the sub-list for method input_type
+	20, // [20:20] is the sub-list for extension type_name
+	20, // [20:20] is the sub-list for extension extendee
+	0,  // [0:20] is the sub-list for field type_name
 }
 
 func init() { file_internal_api_control_controlpb_control_proto_init() }
@@ -2214,7 +2324,7 @@ func file_internal_api_control_controlpb_control_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_api_control_controlpb_control_proto_rawDesc), len(file_internal_api_control_controlpb_control_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   42,
+			NumMessages:   44,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

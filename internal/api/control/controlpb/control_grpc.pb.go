@@ -26,6 +26,7 @@ const (
 	Control_Usage_FullMethodName      = "/shardwell.control.v1.Control/Usage"
 	Control_Waits_FullMethodName      = "/shardwell.control.v1.Control/Waits"
 	Control_Status_FullMethodName     = "/shardwell.control.v1.Control/Status"
+	Control_Contents_FullMethodName   = "/shardwell.control.v1.Control/Contents"
 	Control_Refresh_FullMethodName    = "/shardwell.control.v1.Control/Refresh"
 	Control_List_FullMethodName       = "/shardwell.control.v1.Control/List"
 	Control_Read_FullMethodName       = "/shardwell.control.v1.Control/Read"
@@ -52,6 +53,7 @@ type ControlClient interface {
 	// Waits describes the closes that wait because a store has failed.
 	Waits(ctx context.Context, in *WaitsRequest, opts ...grpc.CallOption) (*WaitsReply, error)
 	Status(ctx context.Context, in *StatusRequest, opts ...grpc.CallOption) (*StatusReply, error)
+	Contents(ctx context.Context, in *ContentsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ContentsReply], error)
 	Refresh(ctx context.Context, in *RefreshRequest, opts ...grpc.CallOption) (*RefreshReply, error)
 	List(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListReply], error)
 	Read(ctx context.Context, in *ReadRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadReply], error)
@@ -141,6 +143,25 @@ func (c *controlClient) Status(ctx context.Context, in *StatusRequest, opts ...g
 	return out, nil
 }
 
+func (c *controlClient) Contents(ctx context.Context, in *ContentsRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ContentsReply], error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	stream, err := c.cc.NewStream(ctx, &Control_ServiceDesc.Streams[0], Control_Contents_FullMethodName, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	x := &grpc.GenericClientStream[ContentsRequest, ContentsReply]{ClientStream: stream}
+	if err := x.ClientStream.SendMsg(in); err != nil {
+		return nil, err
+	}
+	if err := x.ClientStream.CloseSend(); err != nil {
+		return nil, err
+	}
+	return x, nil
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Control_ContentsClient = grpc.ServerStreamingClient[ContentsReply]
+
 func (c *controlClient) Refresh(ctx context.Context, in *RefreshRequest, opts ...grpc.CallOption) (*RefreshReply, error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
 	out := new(RefreshReply)
@@ -153,7 +174,7 @@ func (c *controlClient) Refresh(ctx context.Context, in *RefreshRequest, opts ..
 
 func (c *controlClient) List(ctx context.Context, in *ListRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ListReply], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Control_ServiceDesc.Streams[0], Control_List_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Control_ServiceDesc.Streams[1], Control_List_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -172,7 +193,7 @@ type Control_ListClient = grpc.ServerStreamingClient[ListReply]
 
 func (c *controlClient) Read(ctx context.Context, in *ReadRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[ReadReply], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Control_ServiceDesc.Streams[1], Control_Read_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Control_ServiceDesc.Streams[2], Control_Read_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -201,7 +222,7 @@ func (c *controlClient) Version(ctx context.Context, in *VersionRequest, opts ..
 
 func (c *controlClient) Drain(ctx context.Context, in *DrainRequest, opts ...grpc.CallOption) (grpc.ServerStreamingClient[DrainReply], error) {
 	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
-	stream, err := c.cc.NewStream(ctx, &Control_ServiceDesc.Streams[2], Control_Drain_FullMethodName, cOpts...)
+	stream, err := c.cc.NewStream(ctx, &Control_ServiceDesc.Streams[3], Control_Drain_FullMethodName, cOpts...)
 	if err != nil {
 		return nil, err
 	}
@@ -273,6 +294,7 @@ type ControlServer interface {
 	// Waits describes the closes that wait because a store has failed.
 	Waits(context.Context, *WaitsRequest) (*WaitsReply, error)
 	Status(context.Context, *StatusRequest) (*StatusReply, error)
+	Contents(*ContentsRequest, grpc.ServerStreamingServer[ContentsReply]) error
 	Refresh(context.Context, *RefreshRequest) (*RefreshReply, error)
 	List(*ListRequest, grpc.ServerStreamingServer[ListReply]) error
 	Read(*ReadRequest, grpc.ServerStreamingServer[ReadReply]) error
@@ -312,6 +334,9 @@ func (UnimplementedControlServer) Waits(context.Context, *WaitsRequest) (*WaitsR
 }
 func (UnimplementedControlServer) Status(context.Context, *StatusRequest) (*StatusReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Status not implemented")
+}
+func (UnimplementedControlServer) Contents(*ContentsRequest, grpc.ServerStreamingServer[ContentsReply]) error {
+	return status.Error(codes.Unimplemented, "method Contents not implemented")
 }
 func (UnimplementedControlServer) Refresh(context.Context, *RefreshRequest) (*RefreshReply, error) {
 	return nil, status.Error(codes.Unimplemented, "method Refresh not implemented")
@@ -486,6 +511,17 @@ func _Control_Status_Handler(srv interface{}, ctx context.Context, dec func(inte
 	}
 	return interceptor(ctx, in, info, handler)
 }
+
+func _Control_Contents_Handler(srv interface{}, stream grpc.ServerStream) error {
+	m := new(ContentsRequest)
+	if err := stream.RecvMsg(m); err != nil {
+		return err
+	}
+	return srv.(ControlServer).Contents(m, &grpc.GenericServerStream[ContentsRequest, ContentsReply]{ServerStream: stream})
+}
+
+// This type alias is provided for backwards compatibility with existing code that references the prior non-generic stream type by name.
+type Control_ContentsServer = grpc.ServerStreamingServer[ContentsReply]
 
 func _Control_Refresh_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
 	in := new(RefreshRequest)
@@ -689,6 +725,11 @@ var Control_ServiceDesc = grpc.ServiceDesc{
 		},
 	},
 	Streams: []grpc.StreamDesc{
+		{
+			StreamName:    "Contents",
+			Handler:       _Control_Contents_Handler,
+			ServerStreams: true,
+		},
 		{
 			StreamName:    "List",
 			Handler:       _Control_List_Handler,

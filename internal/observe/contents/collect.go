@@ -1,0 +1,266 @@
+package contents
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/cache/evict/evictpb"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/report"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/rpc"
+	"github.com/shardwell/shardwell/peer/rpc/protoconv"
+)
+
+const (
+	// The time between polls doubles, because a scan can take milliseconds or many minutes.
+	firstPollDelay = 50 * time.Millisecond
+	maxPollDelay   = 2 * time.Second
+
+	// One slow disk must not hold up the answer. Once half of the members have answered, the others get
+	// stragglerFactor times as long again, and at least minStragglerWait, which exceeds the delay of a renewed scan.
+	stragglerFactor  = 3
+	minStragglerWait = 30 * time.Second
+
+	// maxMountedBy keeps the result within the size of a message.
+	maxMountedBy = 16
+)
+
+// Collect returns what the members cache in the directory uri, or everything if uri is empty. It calls progress
+// periodically while members scan their caches. Members that do not answer are listed in the result. Collect fails
+// with a [*config.Error] for an invalid URI, and if progress fails or ctx is done.
+func (s *Service) Collect(
+	ctx context.Context, uri string, progress func(*report.ScanProgress) error,
+) (*report.Contents, error) {
+	selected, err := parseSelection(uri)
+	if err != nil {
+		return nil, err
+	}
+	began := time.Now()
+	for renew := true; ; renew = false {
+		c := s.newCollection(selected, began)
+		if err := c.gather(ctx, renew, progress); err != nil {
+			return nil, err
+		}
+		if c.parent == "" {
+			return report.ToValidUTF8(c.result()), nil
+		}
+		// One member knows only the total of a parent directory, so only that total can be correct.
+		selected = c.parent
+	}
+}
+
+func parseSelection(uri string) (selection, error) {
+	if uri == "" {
+		return "", nil
+	}
+	u, err := config.ParseURI(uri)
+	if err != nil {
+		return "", err
+	}
+	_, revision, hasRevision := strings.Cut(u.Bucket, "@")
+	if hasRevision && !objstore.IsCommitHash(revision) {
+		return "", &config.Error{
+			What: fmt.Sprintf("%q names a branch or tag, but the cache knows only commits", uri),
+			Do:   "give a full commit hash, or no revision",
+		}
+	}
+	return selection(strings.TrimSuffix(u.String(), "/") + "/"), nil
+}
+
+// A collection is the sum of the members' scans.
+type collection struct {
+	cfg      Config
+	selected selection
+	began    time.Time // of the command
+	members  []*report.Member
+
+	dirs      *dataset.UsageCounter
+	parent    selection                         // into which a member has merged the selection, if any
+	users     map[evict.Dataset]map[string]bool // of the mounts of each dataset
+	roomBytes map[string]int64                  // by member ID
+	missing   map[string]string                 // reasons, by member ID
+	answered  int                               // members that have sent a scan
+	oldNodes  int64
+	maxAge    time.Duration // of the old nodes' scans
+}
+
+func (s *Service) newCollection(selected selection, began time.Time) *collection {
+	return &collection{
+		cfg: s.cfg, selected: selected, began: began, members: s.cfg.Members(),
+		dirs:      dataset.NewUsageCounter(dataset.MaxUsageDirs),
+		users:     make(map[evict.Dataset]map[string]bool),
+		roomBytes: make(map[string]int64),
+		missing:   make(map[string]string),
+	}
+}
+
+// gather polls the members until each has sent its scan, has failed, or is too far behind the others.
+func (c *collection) gather(ctx context.Context, renew bool, progress func(*report.ScanProgress) error) error {
+	pending := protoconv.Slice(c.members, (*report.Member).GetId)
+	var deadline time.Time
+	for round := 0; ; round++ {
+		var sum *report.ScanProgress
+		pending, sum = c.poll(ctx, pending, renew && round == 0)
+		if deadline.IsZero() && len(pending) <= c.answered {
+			deadline = time.Now().Add(max(minStragglerWait, stragglerFactor*time.Since(c.began)))
+		}
+		isLate := !deadline.IsZero() && time.Now().After(deadline)
+		if len(pending) == 0 || isLate {
+			for _, id := range pending {
+				c.missing[id] = "still scanning"
+			}
+			return ctx.Err()
+		}
+		if err := progress(sum); err != nil {
+			return err
+		}
+		if err := backoff.Sleep(ctx, backoff.Exponential(firstPollDelay, maxPollDelay, round)); err != nil {
+			return err
+		}
+	}
+}
+
+// poll asks each of the members once. It returns those that are still scanning, and their total progress.
+func (c *collection) poll(ctx context.Context, ids []string, renew bool) (pending []string, sum *report.ScanProgress) {
+	sum = new(report.ScanProgress)
+	receive := func(id string, scan *report.Scan, err error) {
+		switch {
+		case err != nil && strings.Contains(err.Error(), "unknown method"): // a forwarded error has lost its code
+			c.missing[id] = "older version"
+		case err != nil:
+			c.missing[id] = "no response"
+		case scan.Progress != nil:
+			pending = append(pending, id)
+			sum.Nodes++
+			sum.ScannedBytes += scan.Progress.ScannedBytes
+			sum.TotalBytes += scan.Progress.TotalBytes
+		default:
+			c.add(id, scan)
+		}
+	}
+	req := &report.ScanRequest{Uri: []byte(c.selected), Renew: renew}
+	rpc.GatherEach(ctx, c.cfg.Endpoint, ids, report.Scanner_GetScan_FullMethodName, req, receive)
+	return pending, sum
+}
+
+// add counts the scan of one member.
+func (c *collection) add(id string, scan *report.Scan) {
+	for _, u := range protoconv.Slice(scan.Dirs, decodeDir) {
+		c.dirs.Add(u)
+		if c.selected.isMergedInto(u) {
+			prefix, _ := c.selected.prefixIn(u.Dir)
+			c.parent = c.selected[:len(c.selected)-len(prefix)+len(u.Dir.Prefix)]
+		}
+	}
+	for _, m := range scan.Mounts {
+		ds := evictpb.DecodeDataset(m.Dataset)
+		if c.users[ds] == nil {
+			c.users[ds] = make(map[string]bool)
+		}
+		c.users[ds][m.User] = true
+	}
+	c.answered++
+	if scan.Incomplete {
+		c.missing[id] = "a disk is unreadable"
+	} else {
+		c.roomBytes[id] = scan.RoomBytes
+	}
+	if age := scan.Age.AsDuration(); age > time.Since(c.began) {
+		c.oldNodes++
+		c.maxAge = max(c.maxAge, age)
+	}
+}
+
+func (c *collection) result() *report.Contents {
+	result := &report.Contents{
+		Uri: string(c.selected), OldNodes: c.oldNodes, AgeSeconds: c.maxAge.Seconds(), Rooms: c.rooms(),
+		Directories: protoconv.Slice(c.selected.outline(c.dirs.Usage()), c.describe),
+	}
+	slices.SortFunc(result.Directories, func(a, b *report.Directory) int {
+		return cmp.Or(cmp.Compare(b.Bytes, a.Bytes), cmp.Compare(a.Uri, b.Uri), cmp.Compare(a.Copy, b.Copy))
+	})
+	for _, m := range c.members {
+		if reason, ok := c.missing[m.Id]; ok {
+			result.Missing = append(result.Missing, &report.MissingNode{Name: m.Name, Reason: reason})
+		}
+	}
+	return result
+}
+
+// rooms sums the room of each zone's owners. The disks of other members hold only copies.
+func (c *collection) rooms() []*report.Room {
+	byZone := make(map[string]*report.Room)
+	for _, m := range c.members {
+		if m.OwnedShare == 0 {
+			continue
+		}
+		room := cmp.Or(byZone[m.Zone], &report.Room{Zone: m.Zone})
+		byZone[m.Zone] = room
+		if bytes, ok := c.roomBytes[m.Id]; ok {
+			room.Bytes = proto.Int64(room.GetBytes() + bytes)
+		}
+	}
+	return slices.SortedFunc(maps.Values(byZone), func(a, b *report.Room) int { return cmp.Compare(a.Zone, b.Zone) })
+}
+
+func (c *collection) describe(u dataset.DirUsage) *report.Directory {
+	d := &report.Directory{
+		Uri: dataset.URI(u.Dir), Merged: u.Merged, Bytes: u.LocalBytes,
+		PinnedBytes: u.PinnedBytes, ProtectedBytes: u.ProtectedBytes,
+		EvictableBytes: u.LocalBytes - u.PinnedBytes - u.ProtectedBytes,
+	}
+	if u.LastRead > 0 {
+		d.LastRead = timestamppb.New(time.Unix(0, u.LastRead))
+	}
+	d.Copy, d.OtherEndpoint = c.copyOf(objstore.Bucket{Origin: u.Dir.Origin, Name: u.Dir.Bucket})
+	users := c.usersOf(u)
+	d.MountedBy = users[:min(len(users), maxMountedBy)]
+	d.MoreMountedBy = int64(len(users) - len(d.MountedBy))
+	return d
+}
+
+// copyOf returns Directory.Copy and Directory.OtherEndpoint for the data of b.
+func (c *collection) copyOf(b objstore.Bucket) (readers, otherEndpoint string) {
+	if b.Name == "" { // a directory origin has one scope
+		return "both", ""
+	}
+	u, _ := config.ParseURI(b.Object(objstore.Info{}).URI()) // it has been parsed before
+	own, _, _ := c.cfg.Locate(u)                             // after an error, every endpoint differs
+	if endpoint := objstore.Endpoint(b.Origin); endpoint != objstore.Endpoint(own.Origin) {
+		otherEndpoint = endpoint
+	}
+	switch {
+	case !b.IsShared():
+		return "nodes", otherEndpoint
+	case own.IsShared() && b == b.Shared(): // with --share-with-tenants
+		return "both", otherEndpoint
+	}
+	return "tenants", otherEndpoint
+}
+
+// usersOf returns the sorted users of the mounts that show some of the files of u.
+func (c *collection) usersOf(u dataset.DirUsage) []string {
+	covers := func(outer, inner evict.Dataset) bool {
+		return outer.MayCover(chunk.Object{Origin: inner.Origin, Bucket: inner.Bucket, Key: inner.Prefix})
+	}
+	all := make(map[string]bool)
+	for mounted, users := range c.users {
+		if covers(mounted, u.Dir) || (u.Merged && covers(u.Dir, mounted)) {
+			maps.Copy(all, users)
+		}
+	}
+	return slices.Sorted(maps.Keys(all))
+}
