@@ -38,7 +38,7 @@ type warmOptions struct {
 	dryRun, check, evict, force, everyNode bool
 	list, wait, asJSON, perNode            bool
 	target                                 *warm.Target
-	unpin                                  bool
+	unpin, warned                          bool
 	options                                map[string]string // from the environment or a configuration file
 	origins                                []string          // the keys of originExamples that the URIs use
 }
@@ -324,7 +324,8 @@ func (o *warmOptions) load(ctx context.Context, s streams, w control.Warmer, act
 	progress := newMeter(s.err, "cached")
 	report := func(status *warm.Status) (err error) {
 		node.markReachable()
-		if last.Name == "" && action == warm.Load && !o.asJSON {
+		o.warnOfTenants(s, status, action)
+		if last.Name == "" && status.Name != "" && action == warm.Load && !o.asJSON {
 			fmt.Fprintf(s.err, "warm-up %s started\n", status.Name)
 		}
 		last = status
@@ -388,6 +389,7 @@ func (o *warmOptions) apply(ctx context.Context, s streams, w control.Warmer, ac
 	last := &warm.Status{}
 	err := w.Warm(ctx, action, o.target, o.options, func(status *warm.Status) error {
 		last = status
+		o.warnOfTenants(s, status, action)
 		if o.asJSON {
 			return printWarmJSON(s.out, status)
 		}
@@ -395,6 +397,9 @@ func (o *warmOptions) apply(ctx context.Context, s streams, w control.Warmer, ac
 	})
 	if err == nil && !o.asJSON {
 		err = printApplied(s, last, action)
+	}
+	if !o.asJSON {
+		printKept(s, last)
 	}
 	return cmp.Or(err, incomplete(last, action))
 }

@@ -90,7 +90,7 @@ func printApplied(s streams, result *warm.Status, action warm.Action) error {
 	case warm.Check:
 		fmt.Fprintf(s.err, "; %s cached\n", size(result.CachedBytes))
 	case warm.Evict:
-		fmt.Fprintf(s.err, "; %s released; %s\n", size(result.CachedBytes), pins(result))
+		fmt.Fprintf(s.err, "; %s; %s\n", released(result), pins(result))
 	case warm.Unpin:
 		fmt.Fprintf(s.err, "; %s\n", pins(result))
 	default:
@@ -98,6 +98,37 @@ func printApplied(s streams, result *warm.Status, action warm.Action) error {
 		return printPlan(s.out, result)
 	}
 	return nil
+}
+
+func released(result *warm.Status) string {
+	if result.TenantBytes == 0 {
+		return size(result.CachedBytes) + " released"
+	}
+	return fmt.Sprintf("%s released, %s of it from the tenants' copy", size(result.CachedBytes),
+		size(result.TenantBytes))
+}
+
+func printKept(s streams, result *warm.Status) {
+	for _, kept := range result.Kept {
+		fmt.Fprintf(s.err, "kept %s\n", kept)
+	}
+}
+
+// warnOfTenants says, once, that the action has no effect on the copy that tenants read.
+func (o *warmOptions) warnOfTenants(s streams, status *warm.Status, action warm.Action) {
+	if o.warned || len(status.TenantMounts) == 0 {
+		return
+	}
+	o.warned = true
+	effect := "which this command does not load or pin"
+	switch action {
+	case warm.Check:
+		effect = "which this command does not check"
+	case warm.Evict:
+		effect = "which is evicted only by directory, and without --snapshot"
+	}
+	fmt.Fprintf(s.err, "warning: tenants have mounted %s, and use a separate copy, %s: see %s\n",
+		somePins(status.TenantMounts), effect, "docs/guides/shared-cluster.md")
 }
 
 func zonesOf(result *warm.Status) string {

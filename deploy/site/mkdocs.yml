@@ -70,6 +70,7 @@ nav:
           - guides/replace-disk.md
           - guides/revoke-access.md
           - guides/slurm.md
+          - guides/shared-cluster.md
           - guides/monitoring.md
           - guides/peer-security.md
           - troubleshooting.md

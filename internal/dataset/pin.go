@@ -63,6 +63,12 @@ func (r *Registry) InMountedSnapshot(obj chunk.Object) bool {
 	return slices.ContainsFunc(r.view.Load().claims, mayNeed)
 }
 
+// Mounts returns the claims of the mounts in all zones. Mounts with the same settings share one.
+func (r *Registry) Mounts() []Rule {
+	isOther := func(claim Rule) bool { return claim.Job != "" || claim.Tenant == downloadTenant }
+	return slices.DeleteFunc(slices.Clone(r.view.Load().claims), isOther)
+}
+
 // CheckPins checks that the given pins fit in their zones alongside the existing pins. If they do not, it returns a
 // [*PinError]. capacityBytes holds the capacity of each zone, and must have an entry for every pin's Zones field.
 func (r *Registry) CheckPins(pins []Rule, capacityBytes map[Zones]int64) error {

@@ -239,6 +239,9 @@ func (r *Registry) release(claims []Rule) {
 	r.refresh()
 }
 
+// downloadTenant is the tenant of the claims that [Registry.Exempt] makes.
+const downloadTenant = "(get)"
+
 // Exempt lets the cache store obj even if a mount's quota or cache policy would refuse it. The exemption lasts until
 // release is called. It is meant for reads outside a mount, which have no claim of their own (see [Registry.Claim]).
 // Exempt does nothing if no quota or policy restricts obj.
@@ -251,7 +254,7 @@ func (r *Registry) Exempt(ctx context.Context, obj chunk.Object) (release func()
 	dir, _ := path.Split(obj.Key) // one claim serves the download of a directory
 	claim := Rule{Dataset: evict.Dataset{Origin: obj.Origin, Bucket: obj.Bucket, Prefix: dir}, Policy: evict.LRU}
 	if !isAdmin {
-		claim.Tenant = "(get)" // an administrator's claim would replace the tenants' policies with LRU
+		claim.Tenant = downloadTenant // an administrator's claim would replace the tenants' policies with LRU
 	}
 	return r.Claim(ctx, claim)
 }

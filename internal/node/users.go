@@ -66,7 +66,7 @@ func (n *Node) WarmDir(
 		if user != nil {
 			tenant = auth.UserName(user.UID)
 		}
-		prefix := tenant + "/DIR-" + n.id + "-" // upper case, unlike the name of any Dataset
+		prefix := tenant + warm.DirTargetMarker + n.id + "-"
 		n.releaseAbandoned(ctx, prefix)
 		// The target retains no more than the mount does: it has no pin, and ends with this call.
 		target := &warm.Target{

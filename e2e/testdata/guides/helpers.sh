@@ -1,5 +1,7 @@
 # Functions for the "test:" comments of the guides, which prepare what an example assumes.
 
+cache_size=1Gi # of each node
+
 # end_step marks the end of a command's output, and preserves the command's exit status.
 end_step() {
 	local status=$?
@@ -26,7 +28,7 @@ start_cluster() {
 	mkdir -p /etc/shardwell /run/shardwell /nvme0/shardwell /lustre
 	[[ -e /etc/shardwell/secret ]] || (umask 077 && head -c 32 /dev/urandom | base64 >/etc/shardwell/secret)
 	cat >/etc/shardwell/node.yaml <<-END
-		cacheDir: [${1:-/nvme0/shardwell=1Gi}]
+		cacheDir: [${1:-/nvme0/shardwell=$cache_size}]
 		bind: 192.0.2.1:7946
 		peerBind: 192.0.2.1:7947
 		join: [192.0.2.1, 192.0.2.2]
@@ -44,6 +46,33 @@ start_cluster() {
 	done
 }
 
+# start_shared_cluster runs nodes whose caches are full of a pinned model and of the dataset of a tenant.
+start_shared_cluster() {
+	cache_size=20Mi
+	install -D -m 600 /dev/stdin /etc/shardwell/password <<<'a password for the guide'
+	export SHARDWELL_CONSOLE_PASSWORD_FILE=/etc/shardwell/password
+	start_cluster && write_credentials /etc/team-a/credentials && mkdir -p /mnt/team-a &&
+		shardwell warm s3://models/llama/ --pin &&
+		shardwell mount s3://datasets/imagenet /mnt/team-a --credentials-file /etc/team-a/credentials &&
+		cksum /mnt/team-a/* &&
+		await '^shardwell_cache_refused_bytes_total [1-9]' curl -s http://127.0.0.{1,2,3}:7948/metrics
+}
+
+# end_tenant_mount DIR URI unmounts DIR, and waits until the cluster has forgotten the mount's settings.
+end_tenant_mount() {
+	shardwell umount "$1" && await '^0$' sh -c "shardwell warm --check $2 2>&1 | grep -c warning"
+}
+
+# keep_opening FILE opens the file repeatedly, until stop_opening.
+keep_opening() {
+	while : <"$1"; do sleep 0.1; done &
+	opener_pid=$!
+}
+
+stop_opening() {
+	kill "$opener_pid"
+}
+
 # start_daemon and stop_daemon do for gpu-1 what systemctl does.
 start_daemon() {
 	shardwell node --config /etc/shardwell/node.yaml --keeper-socket /run/shardwell/keeper.sock &>>/var/log/gpu-1 &
@@ -59,7 +88,7 @@ stop_daemon() {
 start_peer() {
 	mkdir -p "/nvme$1/shardwell"
 	ip address add "192.0.2.$1/32" dev lo
-	shardwell node --config /etc/shardwell/node.yaml --name "gpu-$1" --cache-dir "/nvme$1/shardwell=1Gi" \
+	shardwell node --config /etc/shardwell/node.yaml --name "gpu-$1" --cache-dir "/nvme$1/shardwell=$cache_size" \
 		--bind "192.0.2.$1:7946" --peer-bind "192.0.2.$1:7947" --metrics-bind "127.0.0.$1:7948" \
 		--control-socket "/run/shardwell/gpu-$1.sock" &>"/var/log/gpu-$1" &
 }

@@ -2,12 +2,14 @@ package pull
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/evict/evictpb"
 	"github.com/shardwell/shardwell/internal/dataset/pull/pullpb"
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/chunk/chunkpb"
 	"github.com/shardwell/shardwell/peer/ring"
@@ -18,17 +20,26 @@ import (
 // listedPerResponse is small because a coordinator receives from all members at once.
 const listedPerResponse = 64
 
-// List calls visit for each object of the datasets that a member has cached in full or in part. With ownedOnly, it
-// omits those that the member has only as a reader. The member scans its whole cache.
-func (s *Service) List(
-	ctx context.Context, member string, datasets []evict.Dataset, ownedOnly bool, visit func(chunk.Object),
-) error {
+// A Listing selects the objects that [Service.List] visits.
+type Listing struct {
+	Datasets  []evict.Dataset
+	OwnedOnly bool // omit the objects that the member has only as a reader
+	AllScopes bool // a dataset in the default shared scope also stands for those of all groups
+}
+
+var errUnreadable = errors.New("a cache directory is unreadable")
+
+// List calls visit for each selected object that a member has cached in full or in part. The member scans its whole
+// cache. If it cannot read all of it, List fails after it has visited the rest.
+func (s *Service) List(ctx context.Context, member string, l Listing, visit func(chunk.Object)) error {
 	if !s.usable(member, Request{}) {
 		return errMemberUnavailable
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	req := &pullpb.ListCachedRequest{Datasets: protoconv.Slice(datasets, evictpb.EncodeDataset), OwnedOnly: ownedOnly}
+	req := &pullpb.ListCachedRequest{
+		Datasets: protoconv.Slice(l.Datasets, evictpb.EncodeDataset), OwnedOnly: l.OwnedOnly, AllScopes: l.AllScopes,
+	}
 	client := pullpb.NewWorkerClient(s.cfg.Endpoint.Conn(member))
 	stream, err := client.ListCached(ctx, req, rpc.Timeout(responseTimeout))
 	if err != nil {
@@ -46,8 +57,13 @@ func (s workerServer) ListCached(req *pullpb.ListCachedRequest, out pullpb.Worke
 	datasets := protoconv.Slice(req.GetDatasets(), evictpb.DecodeDataset)
 	resp := new(pullpb.ListCachedResponse)
 	sent := time.Now()
-	_, err := s.cfg.Store.Walk(out.Context(), func(ring.Key) bool { return true }, func(obj chunk.Object) error {
-		covered := slices.ContainsFunc(datasets, func(ds evict.Dataset) bool { return ds.Covers(obj) })
+	all := func(ring.Key) bool { return true }
+	unreadable, err := s.cfg.Store.Walk(out.Context(), all, func(obj chunk.Object) error {
+		name := obj
+		if bucket := objstore.BucketOf(obj); req.GetAllScopes() && bucket.IsShared() {
+			name.Origin = bucket.Shared().Origin
+		}
+		covered := slices.ContainsFunc(datasets, func(ds evict.Dataset) bool { return ds.Covers(name) })
 		if covered && (!req.GetOwnedOnly() || s.ownsPartOf(obj)) {
 			resp.Objects = append(resp.Objects, chunkpb.EncodeObject(obj))
 		}
@@ -59,10 +75,13 @@ func (s workerServer) ListCached(req *pullpb.ListCachedRequest, out pullpb.Worke
 		sent = time.Now()
 		return err
 	})
-	if err != nil {
-		return err
+	if err == nil {
+		err = out.Send(resp)
 	}
-	return out.Send(resp)
+	if err == nil && unreadable > 0 {
+		return errUnreadable
+	}
+	return err
 }
 
 func (s *Service) ownsPartOf(obj chunk.Object) bool {

@@ -33,7 +33,7 @@ const (
 	DryRun Action = "plan"  // report the placement and whether it fits
 	Check  Action = "check" // verify that the objects are cached
 	Unpin  Action = "unpin" // remove pins and replication rules
-	Evict  Action = "evict" // unpin, then remove the objects from the zones' caches
+	Evict  Action = "evict" // unpin, then remove the objects from the zones' caches; see tenants.go
 )
 
 // missingPerStatus is the number of missing parts that an action collects before it reports them.
@@ -81,11 +81,13 @@ func (s *Service) Apply(ctx context.Context, action Action, t *Target, report fu
 	if action == Unpin { // a zone that has lost its owners may still have pins of its own
 		p.zones = slices.Compact(slices.Sorted(slices.Values(append(p.zones, t.Zones...))))
 	}
-	if action == Load {
-		return s.load(ctx, t, report)
-	}
-	local := adminPass{pass{inventory: p, status: &Status{}}}
-	return local.apply(ctx, action, report)
+	return withTenantMounts(p.tenantMounts(action), report, func(report func(*Status) error) error {
+		if action == Load {
+			return s.load(ctx, t, report)
+		}
+		local := adminPass{pass{inventory: p, status: &Status{}}}
+		return local.apply(ctx, action, report)
+	})
 }
 
 // apply performs an action that fetches nothing, and so needs no coordinator.
@@ -111,15 +113,26 @@ func (p *adminPass) apply(ctx context.Context, action Action, report func(*Statu
 	}
 	group := p.cfg.Budget.Open(budget.Admin)
 	defer group.Close()
-	err := p.resolve(ctx, group, onMissing)
-	if err == nil {
-		err = p.perform(ctx, action, notFound, func(o outcome) {
+	act := func(onMissing func(*Missing)) error {
+		if err := p.resolve(ctx, group, onMissing); err != nil {
+			return err
+		}
+		return p.perform(ctx, action, notFound, func(o outcome) {
 			for _, m := range p.describe(o) {
 				onMissing(m)
 			}
 		})
 	}
+	var err error
+	if action == Evict {
+		err = p.evictBothCopies(ctx, act, onMissing)
+	} else {
+		err = act(onMissing)
+	}
 	if err := cmp.Or(context.Cause(ctx), err); err != nil {
+		if p.status.TenantBytes > 0 || len(p.status.Kept) > 0 {
+			_ = report(p.status) // the part that has succeeded
+		}
 		return err
 	}
 	return report(p.status)
@@ -153,6 +166,9 @@ func (p *adminPass) perform(ctx context.Context, action Action, notFound []strin
 			return err
 		}
 		if err := p.excludeShared(ctx); err != nil {
+			return err
+		}
+		if err := p.excludeSpared(ctx); err != nil {
 			return err
 		}
 		if err := p.survey(ctx, pull.Evict, p.assignEverywhere(), onFailure); err != nil {

@@ -38,6 +38,7 @@ var (
 type testCluster struct {
 	*datasettest.Cluster
 	t            *testing.T
+	bucket       objstore.Bucket // as the nodes read it
 	services     []*Service
 	budgets      []*budget.Budget
 	lists, heads atomic.Int64
@@ -64,7 +65,7 @@ func withCluster(t *testing.T, size int, files map[string]int64, test func(*test
 // withZones is like withCluster, with one node for each entry of zones.
 func withZones(t *testing.T, zones []string, files map[string]int64, test func(*testing.T, *testCluster)) {
 	synctest.Test(t, func(t *testing.T) {
-		c := &testCluster{Cluster: datasettest.New(len(zones), zones...), t: t, files: files, fail: func(string, string) error { return nil }}
+		c := &testCluster{Cluster: datasettest.New(len(zones), zones...), t: t, bucket: testBucket, files: files, fail: func(string, string) error { return nil }}
 		defer c.Close()
 		for _, n := range c.Nodes {
 			puller := pull.New(pull.Config{
@@ -79,7 +80,7 @@ func withZones(t *testing.T, zones []string, files map[string]int64, test func(*
 					return snap.(*Snapshot), nil
 				},
 				OpenSource: c.openSource, Budget: memory,
-				Locate: func(u config.URI) (objstore.Bucket, string, error) { return testBucket, u.Prefix, nil },
+				Locate: func(u config.URI) (objstore.Bucket, string, error) { return c.bucket, u.Prefix, nil },
 				SaveManifest: func(_ context.Context, _ manifest.Header, objects iter.Seq[objstore.Info]) (dataset.ManifestRef, error) {
 					return dataset.ManifestRef{Size: int64(len(slices.Collect(objects)))}, nil
 				},

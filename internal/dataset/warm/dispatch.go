@@ -33,9 +33,14 @@ type dispatcher struct {
 	mu sync.Mutex
 }
 
+// batchObjects returns the size of a batch if the given number of members work at once.
+func batchObjects(members int) int {
+	return min(pull.MaxItems, max(minBatchObjects, maxDispatchedObjects/max(1, members)))
+}
+
 // run fails only if ctx is done.
 func (d *dispatcher) run(ctx context.Context, a assignment) error {
-	size := min(pull.MaxItems, max(minBatchObjects, maxDispatchedObjects/max(1, len(a))))
+	size := batchObjects(len(a))
 	var members sync.WaitGroup
 	for id, s := range a {
 		members.Go(func() { d.runShare(ctx, id, s.parts, size) })

@@ -66,6 +66,7 @@ type inventory struct {
 	access   func() []byte                       // returns the latest Target.Access of a tenant
 
 	emptyDirs []evict.Dataset // selected names that do not exist, and may be deleted directories
+	spared    *exemptions     // what an eviction of directories leaves in the tenants' copy; nil for other actions
 
 	snapshot         string       // Target.Snapshot with its complete ID
 	snapshotManifest chunk.Object // set if the inventory uses a snapshot that is stored in a bucket

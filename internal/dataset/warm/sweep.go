@@ -55,10 +55,10 @@ func bucketOf(ds evict.Dataset) objstore.Bucket {
 	return objstore.Bucket{Origin: ds.Origin, Name: ds.Bucket}
 }
 
-// suspect adds obj to the suspects, unless it is listed or a mounted snapshot may need it. It reports whether it did.
+// suspect adds obj to the suspects, unless it is listed, spared or in a mounted snapshot. It reports whether it did.
 func (s *sweep) suspect(obj chunk.Object) bool {
 	id := fingerprint(obj)
-	if _, ok := slices.BinarySearch(s.current, id); ok || s.registry.InMountedSnapshot(obj) {
+	if _, ok := slices.BinarySearch(s.current, id); ok || s.registry.InMountedSnapshot(obj) || s.spared.has(obj) {
 		return false
 	}
 	s.objects.add(obj, time.Time{}, "")
@@ -117,7 +117,8 @@ func (s *sweep) findSuspects(ctx context.Context, memory *budget.Account, ownedO
 	var members sync.WaitGroup
 	for _, id := range s.selected() {
 		members.Go(func() {
-			err := s.cfg.Pull.List(ctx, id, s.datasets, ownedOnly, func(obj chunk.Object) {
+			listing := pull.Listing{Datasets: s.datasets, OwnedOnly: ownedOnly}
+			err := s.cfg.Pull.List(ctx, id, listing, func(obj chunk.Object) {
 				mu.Lock()
 				defer mu.Unlock()
 				if complete && s.suspect(obj) {

@@ -273,7 +273,7 @@ func TestUnavailableMember(t *testing.T) {
 		expect(t, "every node", []any{result.MissingCounts, result.Missing[0].Node, result.CachedBytes / mib}, "[map[node-lost:9] n2 18]")
 		c.run(&Target{Sources: wholeBucket}, PhaseCached)
 		expect(t, "three replicas", c.run(&Target{Sources: wholeBucket, Replicas: 3}, PhasePartial).MissingCounts, "map[node-lost:9]")
-		expect(t, "evict", c.apply(Evict, &Target{Sources: wholeBucket}).MissingCounts, "map[node-lost:9]")
+		expect(t, "evict", c.apply(Evict, &Target{Sources: wholeBucket}).MissingCounts, "map[node-lost:10]") // one is the tenants' copy
 		if _, err := c.try(0, Load, &Target{Sources: wholeBucket, Nodes: []string{"n2"}}); err == nil {
 			t.Error("accepted a target for the share of an unavailable member")
 		}

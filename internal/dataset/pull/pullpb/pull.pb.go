@@ -634,6 +634,7 @@ type ListCachedRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Datasets      []*evictpb.Dataset     `protobuf:"bytes,1,rep,name=datasets,proto3" json:"datasets,omitempty"`
 	OwnedOnly     bool                   `protobuf:"varint,2,opt,name=owned_only,json=ownedOnly,proto3" json:"owned_only,omitempty"` // omit the objects that the member has only as a reader
+	AllScopes     bool                   `protobuf:"varint,3,opt,name=all_scopes,json=allScopes,proto3" json:"all_scopes,omitempty"` // a dataset in the default shared scope also stands for those of all groups
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -678,6 +679,13 @@ func (x *ListCachedRequest) GetDatasets() []*evictpb.Dataset {
 func (x *ListCachedRequest) GetOwnedOnly() bool {
 	if x != nil {
 		return x.OwnedOnly
+	}
+	return false
+}
+
+func (x *ListCachedRequest) GetAllScopes() bool {
+	if x != nil {
+		return x.AllScopes
 	}
 	return false
 }
@@ -773,11 +781,13 @@ const file_internal_dataset_pull_pullpb_pull_proto_rawDesc = "" +
 	"\x04item\x18\x01 \x01(\x03R\x04item\x12\x16\n" +
 	"\x06reason\x18\x02 \x01(\tR\x06reason\x12\x16\n" +
 	"\x06detail\x18\x03 \x01(\tR\x06detail\x12\x18\n" +
-	"\amissing\x18\x04 \x03(\rR\amissing\"k\n" +
+	"\amissing\x18\x04 \x03(\rR\amissing\"\x8a\x01\n" +
 	"\x11ListCachedRequest\x127\n" +
 	"\bdatasets\x18\x01 \x03(\v2\x1b.shardwell.evict.v1.DatasetR\bdatasets\x12\x1d\n" +
 	"\n" +
-	"owned_only\x18\x02 \x01(\bR\townedOnly\"J\n" +
+	"owned_only\x18\x02 \x01(\bR\townedOnly\x12\x1d\n" +
+	"\n" +
+	"all_scopes\x18\x03 \x01(\bR\tallScopes\"J\n" +
 	"\x12ListCachedResponse\x124\n" +
 	"\aobjects\x18\x01 \x03(\v2\x1a.shardwell.chunk.v1.ObjectR\aobjects*\x8d\x01\n" +
 	"\tOperation\x12\x19\n" +

@@ -542,6 +542,10 @@ type Status struct {
 	Unpinned      int64                  `protobuf:"varint,24,opt,name=unpinned,proto3" json:"unpinned,omitempty"`                                                                                                          // number of pins removed
 	OtherPins     []string               `protobuf:"bytes,25,rep,name=other_pins,json=otherPins,proto3" json:"other_pins,omitempty"`                                                                                        // URIs of the pins that still cover some objects after that
 	OtherPinZones []string               `protobuf:"bytes,28,rep,name=other_pin_zones,json=otherPinZones,proto3" json:"other_pin_zones,omitempty"`                                                                          // the zones outside the target in which some objects are pinned
+	// The URIs of some mounts of the selected data whose tenants use a copy on which the action has no effect.
+	TenantMounts  []string `protobuf:"bytes,40,rep,name=tenant_mounts,json=tenantMounts,proto3" json:"tenant_mounts,omitempty"`
+	TenantBytes   int64    `protobuf:"varint,41,opt,name=tenant_bytes,json=tenantBytes,proto3" json:"tenant_bytes,omitempty"` // for an eviction, the part of cached_bytes that was in the tenants' copy
+	Kept          []string `protobuf:"bytes,42,rep,name=kept,proto3" json:"kept,omitempty"`                                   // for an eviction, what it has spared of the tenants' copy and why, for people
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -768,6 +772,27 @@ func (x *Status) GetOtherPins() []string {
 func (x *Status) GetOtherPinZones() []string {
 	if x != nil {
 		return x.OtherPinZones
+	}
+	return nil
+}
+
+func (x *Status) GetTenantMounts() []string {
+	if x != nil {
+		return x.TenantMounts
+	}
+	return nil
+}
+
+func (x *Status) GetTenantBytes() int64 {
+	if x != nil {
+		return x.TenantBytes
+	}
+	return 0
+}
+
+func (x *Status) GetKept() []string {
+	if x != nil {
+		return x.Kept
 	}
 	return nil
 }
@@ -1122,8 +1147,7 @@ const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\x05force\x18\x0f \x01(\bR\x05force\x12\x1a\n" +
 	"\bparallel\x18\x10 \x01(\x03R\bparallel\x12\x1f\n" +
 	"\vorigin_rate\x18\x11 \x01(\x03R\n" +
-	"originRate\"\xf7\n" +
-	"\n" +
+	"originRate\"\xd3\v\n" +
 	"\x06Status\x12\x14\n" +
 	"\x05phase\x18\x01 \x01(\tR\x05phase\x12\x14\n" +
 	"\x05error\x18\x02 \x01(\tR\x05error\x12\x1d\n" +
@@ -1159,7 +1183,10 @@ const file_internal_dataset_warm_warmpb_warm_proto_rawDesc = "" +
 	"\bunpinned\x18\x18 \x01(\x03R\bunpinned\x12\x1d\n" +
 	"\n" +
 	"other_pins\x18\x19 \x03(\tR\totherPins\x12&\n" +
-	"\x0fother_pin_zones\x18\x1c \x03(\tR\rotherPinZones\x1a<\n" +
+	"\x0fother_pin_zones\x18\x1c \x03(\tR\rotherPinZones\x12#\n" +
+	"\rtenant_mounts\x18( \x03(\tR\ftenantMounts\x12!\n" +
+	"\ftenant_bytes\x18) \x01(\x03R\vtenantBytes\x12\x12\n" +
+	"\x04kept\x18* \x03(\tR\x04kept\x1a<\n" +
 	"\x0eZoneBytesEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x03R\x05value:\x028\x01\x1aB\n" +

@@ -1,0 +1,92 @@
+package warm
+
+import (
+	"context"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/shardwell/shardwell/cache/evict"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
+
+// DirTargetMarker follows the tenant in the name of the target of "shardwell warm DIR". It is in upper case, unlike the
+// name of any Dataset.
+const DirTargetMarker = "/DIR-"
+
+// exemptions selects the objects of the tenants' copy that the eviction of a directory spares: those that some rules
+// cover, and the content of files that await upload. A nil pointer selects none.
+type exemptions struct{ rules []dataset.Rule }
+
+// exemptionsIn returns the exemptions for those of the rules that concern dirs in the inventory's zones.
+func (p *inventory) exemptionsIn(dirs []evict.Dataset, rules []dataset.Rule) *exemptions {
+	zones := p.zoneSet(p.zones...)
+	isElsewhere := func(r dataset.Rule) bool { return !zones.Overlaps(r.Zones) || !overlapsAny(r.Dataset, dirs) }
+	return &exemptions{slices.DeleteFunc(slices.Clone(rules), isElsewhere)}
+}
+
+func overlapsAny(ds evict.Dataset, others []evict.Dataset) bool {
+	return slices.ContainsFunc(others, func(other evict.Dataset) bool { return overlap(ds, other) })
+}
+
+func (e *exemptions) has(obj chunk.Object) bool { return e.noteFor(obj) != "" }
+
+// noteFor returns the entry of Status.Kept that explains why obj is spared, or "" if it is not.
+func (e *exemptions) noteFor(obj chunk.Object) string {
+	if e == nil || !objstore.BucketOf(obj).IsShared() {
+		return ""
+	}
+	// A file that is read before its upload has ended is cached as a version of its mount's journal.
+	if dir, name := path.Split(obj.Key); strings.HasPrefix(name, objstore.JournalName) {
+		obj.Key = dir
+		return "the pending uploads to " + obj.URI()
+	}
+	i := slices.IndexFunc(e.rules, func(r dataset.Rule) bool { return r.Dataset.MayNeed(obj, r.Files) })
+	if i < 0 {
+		return ""
+	}
+	return fmt.Sprintf("%s for %s", dataset.URI(e.rules[i].Dataset), purposeOf(e.rules[i]))
+}
+
+func purposeOf(r dataset.Rule) string {
+	switch {
+	case strings.Contains(r.Name, DirTargetMarker):
+		return "a running warm-up"
+	case r.Name != "":
+		return "the Dataset " + r.Name
+	case r.Rank != dataset.Pinned:
+		return "a mounted snapshot"
+	case r.Snapshot != "":
+		return "a pinned snapshot"
+	}
+	return "a pin"
+}
+
+// excludeSpared removes from the listing of directories what Datasets and pinned snapshots need of the tenants' copy.
+// The listing names that copy only if the nodes share theirs with tenants.
+func (p *inventory) excludeSpared(ctx context.Context) error {
+	isShared := func(ds evict.Dataset) bool { return bucketOf(ds).IsShared() }
+	if p.spared == nil || !slices.ContainsFunc(p.dirs, isShared) {
+		return nil
+	}
+	rest := new(objectList)
+	for _, obj := range p.objects.all() {
+		if !p.spared.has(obj) {
+			rest.add(obj, time.Time{}, "")
+		}
+	}
+	p.objects = rest
+	for _, pin := range p.existingPins() {
+		if pin.Snapshot == "" || !isShared(pin.Dataset) || !overlapsAny(pin.Dataset, p.dirs) {
+			continue
+		}
+		if err := p.exclude(ctx, pin); err != nil {
+			return fmt.Errorf("check which objects the pin of %s needs: %w", dataset.URI(pin.Dataset), err)
+		}
+	}
+	return nil
+}
