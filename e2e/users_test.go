@@ -147,7 +147,7 @@ func attackMountsOfOthers(t *testing.T, s sharedNodes) {
 	s.bob.run(1, "may not read", "shardwell warm ../alice/data")
 	for _, command := range []string{
 		"drain", "refresh s3://data/", "doctor", "warm --list", "get s3://data/alice copy",
-		"warm s3://data/alice --node-settings --pin=7d", "warm s3://data/alice --node-settings --evict",
+		"du", "warm s3://data/alice --node-settings --pin=7d", "warm s3://data/alice --node-settings --evict",
 	} {
 		s.bob.run(1, "only root", "shardwell "+command)
 	}
