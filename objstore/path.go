@@ -15,6 +15,7 @@ const idleTTL = 10 * time.Minute
 type Path struct {
 	RoundTrip time.Duration // while the links are idle
 	Queue     time.Duration // that packets now wait at full links, in addition
+	Throttled bool          // downloads are waiting for the node's own limit on their rate; see [Pace]
 }
 
 // A PathSample is what one response shows about a [Path].

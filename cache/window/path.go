@@ -30,23 +30,27 @@ const (
 func (w *Window) SetPath(now time.Time, p objstore.Path) {
 	w.path = p
 	w.uncached.distant = p.RoundTrip >= minDistance
-	if p.Queue > maxQueue {
+	if w.isCongested() {
 		w.congestedAt = now
 	}
 }
 
-// isLinkLimited reports whether the responses of s are slow because they share a link. Splitting them is then useless.
-func (w *Window) isLinkLimited(s *source) bool { return s.split && w.path.Queue > maxQueue }
+// isCongested reports whether the latest response has met a limit on the total rate.
+func (w *Window) isCongested() bool { return w.path.Throttled || w.path.Queue > maxQueue }
 
-// isDistant reports whether the next request may go to a distant bucket, from this node or from a peer.
-func (w *Window) isDistant() bool { return w.slowest().distant }
-
+// wasCongested reports whether any recent response has. It decides about more connections, which are slow to take back.
 func (w *Window) wasCongested() bool { return w.lastBlock.Sub(w.congestedAt) < congestionTTL }
+
+// isLinkLimited reports whether the responses of s are slow because they share a link. Splitting them is then useless.
+func (w *Window) isLinkLimited(s *source) bool { return s.split && w.isCongested() }
+
+// IsDistant reports whether the next request may go to a distant bucket, from this node or from a peer.
+func (w *Window) IsDistant() bool { return w.slowest().distant }
 
 // distantRequests returns how many requests to keep in flight however slow the responses are. It is 0 unless the bucket
 // is distant and the path is free.
 func (w *Window) distantRequests() int64 {
-	if !w.isDistant() || w.wasCongested() {
+	if !w.IsDistant() || w.wasCongested() {
 		return 0
 	}
 	arriving := int64(w.meanRate * maxDistantTime.Seconds())
@@ -57,15 +61,17 @@ func (w *Window) distantRequests() int64 {
 // slow one.
 func (w *Window) distantTurns() int64 { return 2 * w.distantRequests() }
 
-// MaxBlocks is like [Window.Blocks], but allows for a distant bucket. The excess is only for work that is already
-// queued: a caller that decides how much to queue uses Blocks.
-func (w *Window) MaxBlocks() int64 {
-	return max(w.Blocks(), w.distantRequests()*w.Charge(w.uncached.maxBlocks))
+// MaxBlocks is like [Window.Blocks], but allows for a distant bucket. The minimum for that is divided among the given
+// number of the node's windows, which must be positive. The excess is only for work that is already queued, so a caller
+// that decides how much to queue, or how much memory to borrow, uses Blocks.
+func (w *Window) MaxBlocks(distantWindows int64) int64 {
+	requests := min(w.distantRequests(), maxDistantRequests/distantWindows)
+	return max(w.Blocks(), requests*w.Charge(w.uncached.maxBlocks))
 }
 
 // PrefersWhole reports whether the first chunk of a queued range of the given blocks should take one request, however
 // slow responses are. Each part would cost a distant connection a round trip, and the rest of a long range keeps the
 // other connections busy anyway.
 func (w *Window) PrefersWhole(blocks uint32) bool {
-	return w.isDistant() && blocks >= maxDistantRequests*w.uncached.maxBlocks
+	return w.IsDistant() && blocks >= maxDistantRequests*w.uncached.maxBlocks
 }

@@ -303,6 +303,7 @@ func TestOnlyAFreeDistantPathGetsMoreRequests(t *testing.T) {
 		{objstore.Path{RoundTrip: far}, 100e6, maxDistantRequests},
 		{objstore.Path{RoundTrip: far}, 0.5e6, 0},
 		{objstore.Path{RoundTrip: far, Queue: time.Second}, 100e6, 0},
+		{objstore.Path{RoundTrip: far, Throttled: true}, 100e6, 0},
 		{objstore.Path{RoundTrip: time.Millisecond}, 100e6, 0},
 	} {
 		s := simulation{Window: New(geometry), now: time.Unix(0, 0)}
@@ -310,6 +311,9 @@ func TestOnlyAFreeDistantPathGetsMoreRequests(t *testing.T) {
 		s.SetPath(s.now, tt.path)
 		if got := s.distantRequests(); max(got, MinRequests) != max(tt.want, MinRequests) {
 			t.Errorf("%+v: %d requests", tt, got)
+		}
+		if got := s.MaxBlocks(maxDistantRequests); got != s.Blocks() {
+			t.Errorf("%+v: %d blocks for each of many windows, want %d", tt, got, s.Blocks())
 		}
 		relayed := s.Open(s.now, true)
 		s.Observe(&relayed, s.now, chunk.Block{Data: data, Route: chunk.RouteRelay, Relays: 2})

@@ -160,20 +160,24 @@ func (p position) ownersHideLatency() bool {
 	return worthLoading && viaOwners && isSlice
 }
 
-// backlog returns the lookahead that a distant bucket calls for. A slice gets none, because it would waste as much at
-// its end. Nor does a shard, whose loader reads others meanwhile and needs each of them on time.
-func (p position) backlog() int64 {
+// distantLookahead returns the distance that a distant bucket calls for. A slice gets none, because it would waste as
+// much at its end. Nor does a shard, whose loader reads others meanwhile and needs each of them on time.
+func (p position) distantLookahead() int64 {
 	if !p.stream.fromStart() || p.kind == kindShard {
 		return 0
 	}
-	return p.meter.Backlog(p.path, p.sole)
+	distance := p.meter.DistantLookahead(p.path, p.sole)
+	if p.kind.isWeights() {
+		return distance
+	}
+	return min(distance, p.consumed()/speculationShare) // programs often want only the start of other files
 }
 
 // paced returns the lookahead that the reader's speed calls for, within the bounds of g.
 func (p position) paced(g guess) lookahead {
 	s, c := p.stream, p.path
-	backlog := p.backlog()
-	distance := max(backlog, p.rampUpShard(p.meter.Distance(c, g.burst)))
+	distant := p.distantLookahead()
+	distance := max(distant, p.rampUpShard(p.meter.Distance(c, g.burst)))
 	if p.isBroadcast() {
 		// All nodes of a broadcast must request the same chunks. A node that ran ahead would spend the bandwidth of the
 		// origin and the relays on chunks that the others cannot accept yet. A reader that is slower than the network
@@ -186,7 +190,7 @@ func (p position) paced(g guess) lookahead {
 	if g.possible == 0 {
 		return lookahead{}
 	}
-	localDistance := min(distance, max(backlog, pace.Limit(c)))
+	localDistance := min(distance, max(distant, pace.Limit(c)))
 	viaOwners := p.ownersHideLatency() && distance > minLocalBytes
 	if viaOwners {
 		localDistance = min(localDistance, max(minLocalBytes, distance/localShare))

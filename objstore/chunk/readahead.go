@@ -23,7 +23,7 @@ type Conditions struct {
 	// Distant reports a long round trip to the bucket, which makes the speed of responses very unequal. Full can then
 	// be true of an idle link.
 	Distant bool
-	// Congested reports that packets to or from the bucket have recently waited in a long queue.
+	// Congested reports that downloads have recently waited in a link's long queue, or for a limit on their rate.
 	Congested bool
 	// RelayRequests and RelayTurns bound the readahead while many nodes read the object through relays. RelayRequests
 	// is the upper bound and RelayTurns the lower bound, in units of RequestBytes. Both are 0 unless relays are in use.

@@ -25,12 +25,12 @@ const (
 
 	// longHorizon spans the pauses and bursts in which a reader gets the data of a distant bucket.
 	longHorizon = 4 * time.Second
-	// A backlog is backlogGain times the bytes of that horizon, or eight seconds of reading. The only reader of a mount
-	// gets soleBacklogGain on a free path, so that it has enough connections after its first few MiB.
-	backlogGain     = 2.0
-	soleBacklogGain = 16
-	// maxBacklogBytes keeps 250 MB/s flowing while one response takes four seconds.
-	maxBacklogBytes = 1 << 30
+	// A distant lookahead is distantGain times the bytes of that horizon, or eight seconds of reading. On a free path,
+	// the only reader of a mount gets soleGain, so that it has enough connections after its first few MiB.
+	distantGain = 2.0
+	soleGain    = 16
+	// maxDistantBytes keeps 250 MB/s flowing while one response takes four seconds. Faster links get twice [Limit].
+	maxDistantBytes = 1 << 30
 )
 
 // A Meter measures the speed of a reader. The zero value is ready to use.
@@ -118,21 +118,21 @@ func (m *Meter) Distance(c chunk.Conditions, burstBytes int64) int64 {
 	return MinBytes + distance
 }
 
-// Backlog returns how many bytes to request ahead of a reader that has mostly waited for a distant bucket, and 0 for
-// any other. The reader needs its bytes in order, so the other connections can work during one slow response only if
-// they are far ahead. sole says that the reader is the only one of its mount. The result may exceed [Limit].
-func (m *Meter) Backlog(c chunk.Conditions, sole bool) int64 {
+// DistantLookahead returns how many bytes to request ahead of a reader that has mostly waited for a distant bucket, and
+// 0 for any other. The reader needs its bytes in order, so the other connections can work during one slow response only
+// if they are far ahead. sole says that the reader is the only one of its mount. The result may exceed [Limit].
+func (m *Meter) DistantLookahead(c chunk.Conditions, sole bool) int64 {
 	if !c.Distant || !m.long.mostlyWaiting() {
 		return 0
 	}
-	gain := backlogGain
+	gain := distantGain
 	switch {
 	case c.Congested && !sole:
 		return 0 // the readers fill the link together
 	case !c.Congested && sole:
-		gain = soleBacklogGain
+		gain = soleGain
 	}
-	return min(int64(gain*m.long.bytes), max(maxBacklogBytes, 2*Limit(c)))
+	return min(int64(gain*m.long.bytes), max(maxDistantBytes, 2*Limit(c)))
 }
 
 // Limit returns the largest useful lookahead, in bytes. It is twice the number of bytes that the node may have in

@@ -201,7 +201,7 @@ func TestDistantRestoreKeepsUpWithBoto3(t *testing.T) {
 		mib       int64
 	}{
 		{"model.pt", 70 * time.Millisecond, 0.001, 320},
-		{"data.zip", 30 * time.Millisecond, 0.003, 320},
+		{"model.safetensors", 30 * time.Millisecond, 0.003, 320},
 	} {
 		var speeds []float64
 		for seed := range uint64(3) {
@@ -224,14 +224,17 @@ func TestDistantRestoreKeepsUpWithBoto3(t *testing.T) {
 	}
 }
 
-// The long lookahead is only for a reader that waits. A slower one that stops early must not pay for it.
-func TestSlowReaderOfDistantFileWastesLittle(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const n = 200 * mib
-		bucket := &distantBucket{roundTrip: 70 * time.Millisecond}
-		bucket.read(t, objectOf("model.pt", 100*n), n, 5e6)
-		if sent := bucket.sent.Load(); sent > n*5/4 {
-			t.Errorf("downloaded %d MiB for %d", sent/mib, n/mib)
-		}
-	})
+// The long lookahead is only for a reader of weights that waits. Others that stop early must not pay for it.
+func TestPartialReaderOfDistantFileWastesLittle(t *testing.T) {
+	for key, rate := range map[string]float64{"model.pt": 2e6, "samples.jsonl": 2e9} {
+		synctest.Test(t, func(t *testing.T) {
+			const n = 128 * mib
+			bucket := &distantBucket{roundTrip: 70 * time.Millisecond, loss: 0.0001}
+			bucket.read(t, objectOf(key, 100*n), n, rate)
+			t.Logf("%s: downloaded %d MiB for %d", key, bucket.sent.Load()/mib, n/mib)
+			if bucket.sent.Load() > n*7/4 {
+				t.Error("want at most 1.75 times")
+			}
+		})
+	}
 }

@@ -43,7 +43,7 @@ type policy int
 
 const (
 	paced      policy = iota // the production rule for shards
-	restoring                // the production rule for other files
+	restoring                // the production rule for weights
 	noCache                  // one request per shard, with a socket buffer
 	wholeShard               // every chunk at the first read
 )
@@ -173,7 +173,7 @@ func (m *model) startRead(w *worker) {
 		w.meter.Consume(m.now, readBlocks*blockBytes, c)
 		distance := min(w.meter.Distance(c, pace.LoaderBurst), pace.Limit(c))
 		if m.policy == restoring {
-			distance = max(distance, w.meter.Backlog(c, m.workers == 1))
+			distance = max(distance, w.meter.DistantLookahead(c, m.workers == 1))
 		}
 		end := c.RequestEnd(int64(offset+readBlocks)*blockBytes + distance)
 		w.wanted = max(w.wanted, min(shardEnd, shardStart+int(end/blockBytes)))
@@ -195,7 +195,7 @@ func (m *model) dispatch(n *node) {
 				best = w
 			}
 		}
-		if best == nil || n.inFlight >= n.window.MaxBlocks() {
+		if best == nil || n.inFlight >= n.window.MaxBlocks(1) {
 			return
 		}
 		m.send(best)

@@ -11,10 +11,16 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
+// serverTime is about the least time in which a cloud's object store answers.
+const serverTime = 30 * time.Millisecond
+
 // observePath reports the round trips of conn, on which the response to req has taken the given time.
 func (t *Transport) observePath(req *http.Request, conn net.Conn, response time.Duration) {
-	sample := objstore.PathSample{Host: req.URL.Host, Shortest: response, Smoothed: response, Response: response}
-	if !t.usesProxy(req) { // otherwise TCP knows only the way to the proxy, and the response is the best estimate
+	sample := objstore.PathSample{Host: req.URL.Host, Response: response}
+	if t.usesProxy(req) { // TCP knows only the way to the proxy
+		sample.Smoothed = max(0, response-serverTime)
+		sample.Shortest = sample.Smoothed
+	} else {
 		info := tcpInfo(conn)
 		if info == nil {
 			return

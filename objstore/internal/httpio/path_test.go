@@ -51,7 +51,7 @@ func TestPathOmitsTheServersTime(t *testing.T) {
 			t.Fatal(err)
 		}
 		got := hedger.Path(objstore.Bucket{}).RoundTrip
-		if got <= 0 || (got >= delay) != (tt.proxy != "none") {
+		if got <= 0 || (got >= delay-serverTime) != (tt.proxy != "none") {
 			t.Errorf("%+v: a round trip of %v", tt, got)
 		}
 	}
