@@ -4,5 +4,9 @@ package peer
 // they join. Add a version for any change that older members would misread.
 const (
 	ProtocolMin = 10
-	ProtocolMax = 10
+	ProtocolMax = 11
 )
+
+// ProtocolRecordedEncryption is the first version whose members store a journal's files with the encryption that their
+// writers have recorded.
+const ProtocolRecordedEncryption = 11

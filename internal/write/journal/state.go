@@ -22,7 +22,7 @@ const (
 	Window = 2 * time.Minute
 	// MaxOps limits the operations in a journal. It allows three files from each of 10,000 nodes.
 	MaxOps = 1 << 15
-	// maxKeyBytesTotal bounds the keys and link targets of all operations.
+	// maxKeyBytesTotal bounds the keys, link targets and KMS keys of all operations.
 	maxKeyBytesTotal = 4 << 20
 )
 
@@ -74,7 +74,7 @@ type Op struct {
 
 	IsAppend bool // set for a Put of a small file that only adds data to the end of Previous
 
-	From, FromVersion string // source of a Copy
+	From, FromVersion string // source of a Copy; for other kinds, see [RecordEncryption]
 
 	// After is a journal position. This operation is applied only after all operations before that position, and after
 	// all earlier operations on the same name. [State.Append] clamps After so that it lies between Change.Base and the
@@ -189,7 +189,12 @@ type conflicts struct {
 func (c *conflicts) add(op *Op, position uint64) {
 	c.ids[op.ID] = true
 	c.ends[op.Name()] = position + 1
-	c.keyBytes += len(op.Key) + len(op.From) + len(op.LinkTarget)
+	c.keyBytes += op.keyBytes()
+}
+
+func (op *Op) keyBytes() int {
+	e, _ := op.Encryption()
+	return len(op.Key) + len(op.From) + len(op.LinkTarget) + len(e.KeyID)
 }
 
 // Append adds the operations of c to s. If c was already appended, it does nothing. On error, s is unchanged.
@@ -225,7 +230,7 @@ func (s *State) Append(c Change) error {
 
 func keyBytes(ops []Op) (n int) {
 	for i := range ops {
-		n += len(ops[i].Key) + len(ops[i].From) + len(ops[i].LinkTarget)
+		n += ops[i].keyBytes()
 	}
 	return n
 }
@@ -243,6 +248,7 @@ func (s *State) Advance(results map[string]string) {
 		}
 		if op.Done && i == s.Applied {
 			op.Expires = s.Clock + Window
+			op.dropEncryption()
 			s.Applied++
 			s.Health = Healthy
 			s.Error = ""

@@ -119,7 +119,7 @@ func (s server) Append(ctx context.Context, req *writebackpb.AppendRequest) (*wr
 	if err != nil {
 		return nil, err
 	}
-	_, err = l.update(ctx, s.appender(change))
+	_, err = l.update(ctx, l.worker.appender(change))
 	if err == nil {
 		err = l.log.AwaitVisible(ctx)
 	}
@@ -135,16 +135,25 @@ func (s server) Append(ctx context.Context, req *writebackpb.AppendRequest) (*wr
 }
 
 // appender returns an update that appends change. If nothing was pending, no other node has requests
-// in flight, so this node becomes the leader at once.
-func (s *Service) appender(change journal.Change) func(*journal.State) error {
+// in flight, so this node becomes the leader at once. It also replaces a leader that would ignore the encryption of
+// change.
+func (pw *prefixWorker) appender(change journal.Change) func(*journal.State) error {
+	self := pw.service.self
 	return func(state *journal.State) error {
-		vacant := state.Leader == "" || (len(state.Pending()) == 0 && state.Leader != s.self)
-		err := state.Append(change)
-		if err == nil && vacant {
-			state.Leader = s.self
+		vacant := state.Leader == "" || (len(state.Pending()) == 0 && state.Leader != self)
+		if err := state.Append(change); err != nil {
+			return err
+		}
+		deposes := !vacant && pw.service.ignoresEncryption(state.Leader, change)
+		if deposes {
+			now := time.Now()
+			pw.deposedLeader.Store(&now)
+		}
+		if vacant || deposes {
+			state.Leader = self
 			state.Heartbeat = state.Revision
 		}
-		return err
+		return nil
 	}
 }
 
@@ -153,8 +162,8 @@ func (s *Service) appender(change journal.Change) func(*journal.State) error {
 func (l *link) tryAppend(ctx context.Context, change journal.Change) error {
 	pw := l.worker
 	s, _ := pw.current()
-	if !l.usesLeader(s) {
-		_, err := l.log.Update(ctx, pw.service.appender(change))
+	if !l.usesLeader(s) || pw.service.ignoresEncryption(s.Leader, change) {
+		_, err := l.log.Update(ctx, pw.appender(change))
 		if err != nil {
 			return err
 		}

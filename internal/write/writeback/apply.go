@@ -32,10 +32,6 @@ var (
 
 // applyGroups runs at least the first group and adds the outcomes to results.
 func (ld *leader) applyGroups(ctx context.Context, groups [][]task, results map[string]string) error {
-	w, err := ld.link.writer()
-	if err != nil {
-		return err
-	}
 	var mu sync.Mutex
 	start := time.Now()
 	for _, tasks := range groups {
@@ -43,10 +39,7 @@ func (ld *leader) applyGroups(ctx context.Context, groups [][]task, results map[
 		group.SetLimit(parallelTasks)
 		for _, t := range tasks {
 			group.Go(func() error {
-				version, err := ld.apply(ctx, w, t)
-				if errors.Is(err, fs.ErrNotExist) && ld.makeParents(ctx, w, t.last().Name()) == nil {
-					version, err = ld.apply(ctx, w, t)
-				}
+				version, err := ld.run(ctx, t)
 				if err != nil {
 					return fmt.Errorf("%s: %w", t.last().Key, err)
 				}
@@ -64,6 +57,23 @@ func (ld *leader) applyGroups(ctx context.Context, groups [][]task, results map[
 		}
 	}
 	return nil
+}
+
+// run applies t with the encryption of the mount that made it, and returns the version that it stored.
+func (ld *leader) run(ctx context.Context, t task) (string, error) {
+	w, err := ld.link.writerWith(t.encryption, t.hasEncryption)
+	if err != nil {
+		return "", err
+	}
+	version, err := ld.apply(ctx, w, t)
+	if errors.Is(err, fs.ErrNotExist) && ld.makeParents(ctx, w, t.last().Name()) == nil {
+		version, err = ld.apply(ctx, w, t)
+	}
+	isForeign := t.hasEncryption && t.encryption != ld.link.Encryption && t.last().Node != ld.service.self
+	if isForeign && errors.Is(err, objstore.ErrPermission) {
+		err = foreignKeyError{err, t.last().Node}
+	}
+	return version, err
 }
 
 // makeParents restores the directories above name in a directory origin. One node can remove a
@@ -155,7 +165,7 @@ func source(op *journal.Op) objstore.Info {
 func (ld *leader) write(
 	ctx context.Context, w objstore.Publisher, op *journal.Op, previous string,
 ) (objstore.Info, error) {
-	if isLarge(op) {
+	if isLarge(op) || ld.link.needsWriterForEncryption(op) {
 		return ld.complete(ctx, w, op, previous)
 	}
 	var data []byte

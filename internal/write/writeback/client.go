@@ -258,6 +258,7 @@ func (c *Client) commit(ctx context.Context, q journal.Query, v *journal.View, b
 		}
 		if err == nil {
 			_ = c.worker.saveSpec(c.link.Spec()) // without it, a restart leaves the work to other nodes
+			journal.RecordEncryption(ops, c.link.Encryption)
 			change := journal.Change{
 				Ops: ops, Generation: c.generation, Base: v.End, Deadline: deadline, Authentic: v.Authentic,
 			}

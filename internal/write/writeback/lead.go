@@ -255,6 +255,9 @@ func (pw *prefixWorker) lead(ctx context.Context, seen journal.Status) error {
 	if err != nil && lease.Err() != nil {
 		return errNotLeader
 	}
+	if denied, ok := errors.AsType[foreignKeyError](err); ok {
+		ld.handOver(lease, denied.writer)
+	}
 	return err
 }
 
@@ -291,6 +294,9 @@ func (ld *leader) checkLease() error {
 
 // applyAll returns when no operation has been pending for lingerTime, or when one fails.
 func (ld *leader) applyAll(ctx context.Context) error {
+	if deposed := ld.deposedLeader.Load(); deposed != nil {
+		_ = backoff.Sleep(ctx, takeoverTime-time.Since(*deposed)) // the loop checks ctx
+	}
 	for active := time.Now(); ctx.Err() == nil; {
 		status, changed := ld.current()
 		s := ld.link.log.Cached()

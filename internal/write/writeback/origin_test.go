@@ -34,6 +34,7 @@ type bucket struct {
 	mu           sync.Mutex
 	content      map[string]string
 	targets      sync.Map          // of the links, by key
+	encryptions  sync.Map          // of the last write or upload, by key
 	uploads      map[string]string // by token
 	position     map[string]uint64 // of the last write, by key
 	history      []string          // keys of the changed files
@@ -87,14 +88,30 @@ type connection struct {
 	p  *process
 	id chunk.Identity
 	at uint64
+	// encryption is what its writes request.
+	encryption objstore.Encryption
+}
+
+func (c connection) Encrypted(e objstore.Encryption) objstore.Publisher {
+	c.encryption = e
+	return c
+}
+
+// encrypt records the encryption of a new object. Keys named after an identity are denied to all others.
+func (c connection) encrypt(key string) error {
+	if owner, ok := strings.CutPrefix(c.encryption.KeyID, "only-"); ok && owner != string(c.id) {
+		return objstore.ErrPermission
+	}
+	c.encryptions.Store(key, c.encryption)
+	return nil
 }
 
 func (p *process) Open(_ context.Context, _ objstore.Bucket, a chunk.Access) (objstore.Store, error) {
-	return connection{nil, p.c.bucket, p, a.Identity, 0}, nil
+	return connection{bucket: p.c.bucket, p: p, id: a.Identity}, nil
 }
 
 func (p *process) Writer(_ objstore.Bucket, id chunk.Identity) (objstore.Publisher, error) {
-	return connection{nil, p.c.bucket, p, id, 0}, nil
+	return connection{bucket: p.c.bucket, p: p, id: id}, nil
 }
 
 // request runs f at the origin. Once sent, a request takes effect even if its sender has died.
@@ -108,6 +125,9 @@ func request[T any](ctx context.Context, c connection, op, key string, f func() 
 	c.locked(func() {
 		if c.fault != nil {
 			err = c.fault(op, key, c.id)
+		}
+		if err == nil && (op == "write" || op == "prepare") {
+			err = c.encrypt(key)
 		}
 		if err == nil {
 			result, err = f()
@@ -266,6 +286,9 @@ func (c connection) Prepare(ctx context.Context, u objstore.Upload) (string, err
 }
 
 func (c connection) Complete(ctx context.Context, key, token, previous string) (objstore.Info, error) {
+	if e, ok := c.encryptions.Load(key); ok {
+		c.encryption = e.(objstore.Encryption) // the start of the upload has chosen it
+	}
 	return request(ctx, c, "write", key, func() (objstore.Info, error) {
 		data, ok := c.uploads[token]
 		delete(c.uploads, token)

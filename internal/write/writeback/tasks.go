@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/internal/write/journal"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // appendDelay is how long the upload of a growing file waits for further appends.
@@ -15,6 +16,9 @@ const appendDelay = 2 * time.Second
 type task struct {
 	ops        []*journal.Op
 	start, end uint64 // positions of the first and the last operation
+
+	encryption    objstore.Encryption // of the mount that made the last operation
+	hasEncryption bool                // false if that mount has not recorded it
 }
 
 func (t task) first() *journal.Op { return t.ops[0] }
@@ -35,7 +39,7 @@ func tasksOf(s *journal.State) (tasks []task, open int) {
 			tasks[i].end = position
 			continue
 		}
-		tasks = append(tasks, task{[]*journal.Op{op}, position, position})
+		tasks = append(tasks, task{ops: []*journal.Op{op}, start: position, end: position})
 		if op.IsAppend {
 			appends[op.Key] = len(tasks) - 1
 		} else {
@@ -64,6 +68,7 @@ func nextTasks(s *journal.State, now time.Time) (groups [][]task, wait time.Dura
 	}
 	p := taskGrouper{names: make(map[string]bool)}
 	for _, t := range tasks {
+		t.encryption, t.hasEncryption = s.EncryptionAt(t.end)
 		if !p.add(t) {
 			break
 		}

@@ -124,7 +124,7 @@ func (pw *prefixWorker) upload(ctx context.Context, u *upload) {
 	var w objstore.Publisher
 	l, err := pw.connect(ctx)
 	if err == nil {
-		w, err = l.writer()
+		w, err = l.writerWith(op.Encryption())
 	}
 	if err == nil {
 		u.token, err = at(w, u.entry.Position, op).Prepare(ctx, objstore.Upload{

@@ -1,0 +1,51 @@
+package writeback
+
+import (
+	"context"
+	"slices"
+
+	"github.com/shardwell/shardwell/internal/write/journal"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer"
+	"github.com/shardwell/shardwell/peer/member"
+)
+
+// writerWith returns a writer with l's credentials and the encryption e. Unless e is recorded, it uses l's own.
+func (l *link) writerWith(e objstore.Encryption, recorded bool) (objstore.Publisher, error) {
+	a := l.Access
+	if recorded {
+		a.Encryption = e
+	}
+	return a.writer(l.origins)
+}
+
+// needsWriterForEncryption reports whether op stores a file whose encryption only its writing node knows. That node
+// then uploads the file, however small it is.
+func (l *link) needsWriterForEncryption(op *journal.Op) bool {
+	_, recorded := op.Encryption()
+	return !recorded && op.Kind == journal.Put && op.Blob.ID != "" && l.Bucket.Scheme() == chunk.SchemeS3
+}
+
+// ignoresEncryption reports whether leader has a version that would store change without the encryption that it needs.
+func (s *Service) ignoresEncryption(leader string, change journal.Change) bool {
+	isOld := func(m member.Member) bool { return m.ID == leader && m.Protocol < peer.ProtocolRecordedEncryption }
+	return change.IsEncrypted() && leader != s.self && slices.ContainsFunc(s.cfg.Members(), isOld)
+}
+
+// A foreignKeyError reports that the leader's credentials were denied a write with the encryption of another node's
+// mount.
+type foreignKeyError struct {
+	error
+	writer string // the ID of that node
+}
+
+func (e foreignKeyError) Unwrap() error { return e.error }
+
+// handOver makes node the leader. No request of ld may be running. If node is gone or has no access either, the upload
+// fails as usual, and other nodes take their turns.
+func (ld *leader) handOver(ctx context.Context, node string) {
+	if ld.service.isAlive(node) {
+		_ = ld.renew(ctx, func(s *journal.State) { s.Leader = node })
+	}
+}

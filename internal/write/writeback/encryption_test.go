@@ -1,0 +1,144 @@
+package writeback
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/internal/write/blobstore"
+	"github.com/shardwell/shardwell/internal/write/journal"
+	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer"
+	"github.com/shardwell/shardwell/peer/member"
+)
+
+var encryptions = []objstore.Encryption{{}, {Algorithm: "AES256"}, {Algorithm: "aws:kms", KeyID: "alias/team"}}
+
+// mountWith replaces the mount of a node with one that has the given identity and encryption.
+func (c *cluster) mountWith(i int, id chunk.Identity, e objstore.Encryption) mount {
+	p := c.proc(i)
+	c.setProtocol(i, peer.ProtocolMax)
+	a := access(id, prefix)
+	a.Encryption = e
+	old := p.client
+	p.client = p.open(a, "tenant", c.generation)
+	old.Close()
+	return c.mount(i)
+}
+
+func (c *cluster) setProtocol(i int, version uint8) {
+	c.net.Update(c.proc(i).node.ID, func(m *member.Member) { m.Protocol = version })
+}
+
+// holdWrites makes uploads fail until the result is called.
+func (c *cluster) holdWrites() (release func()) {
+	c.setFault(func(op, _ string, _ chunk.Identity) error {
+		if op == "write" || op == "prepare" {
+			return errInjected
+		}
+		return nil
+	})
+	return func() { c.setFault(nil) }
+}
+
+func (c *cluster) wantEncryption(want objstore.Encryption, names ...string) {
+	c.Helper()
+	for _, name := range names {
+		if got, _ := c.bucket.encryptions.Load(prefix + name); got != want {
+			c.Errorf("%s has the encryption %v, want %v", name, got, want)
+		}
+	}
+}
+
+func TestObjectsGetTheirWritersEncryption(t *testing.T) {
+	for i := range 2 * len(encryptions) {
+		others := encryptions[i%len(encryptions)]
+		writers := encryptions[(i+1+i/len(encryptions))%len(encryptions)]
+		withCluster(t, 3, 1, func(c *cluster) {
+			first := c.mountWith(0, "job", others)
+			m := c.mountWith(1, "job", writers)
+			c.mountWith(2, "job", others)
+			release := c.holdWrites()
+			c.ok(first.save("first", "makes node 0 the leader"))
+			for _, name := range []string{"small", "temp", "old/a", "old/b"} {
+				c.ok(m.save(name, name))
+			}
+			c.ok(m.save("empty", ""))
+			c.ok(m.save("large", strings.Repeat("x", blobstore.PieceBytes+1)))
+			c.ok(m.MakeDir(m.ctx, prefix+"dir/"))
+			c.ok(m.rename("temp", "renamed"))
+			_, err := m.MoveDir(m.ctx, prefix+"old/", prefix+"new/")
+			c.ok(err)
+			c.ok(first.save("last", "follows"))
+			c.kill(1) // only the journal still knows its encryption
+			release()
+			if !c.settle() {
+				c.Fatal("the upload has not finished")
+			}
+			c.wantEncryption(writers, "small", "empty", "large", "dir/", "renamed", "new/", "new/a", "new/b")
+			c.wantEncryption(others, "first", "last")
+		})
+	}
+}
+
+func TestLeaderWithoutTheKeyHandsOver(t *testing.T) {
+	withCluster(t, 2, 1, func(c *cluster) {
+		var mounts []mount
+		for i, id := range []string{"alice", "bob"} {
+			e := objstore.Encryption{Algorithm: "aws:kms", KeyID: "only-" + id}
+			mounts = append(mounts, c.mountWith(i, chunk.Identity(id), e))
+		}
+		release := c.holdWrites()
+		for i := range 4 {
+			c.ok(mounts[i%2].save(fmt.Sprint(i), "")) // a second copy would bring the writer's credentials along
+		}
+		release()
+		start := time.Now()
+		c.ok(mounts[0].await(c.Context()))
+		if elapsed := time.Since(start); elapsed >= refusedAfter {
+			c.Errorf("the upload took %v, in which it could count as stuck", elapsed)
+		}
+		c.wantEncryption(mounts[0].link.Encryption, "0", "2")
+		c.wantEncryption(mounts[1].link.Encryption, "1", "3")
+	})
+}
+
+func TestOldLeaderGetsNoEncryptedChange(t *testing.T) {
+	for _, e := range encryptions {
+		withCluster(t, 2, 1, func(c *cluster) {
+			m := c.mountWith(1, "job", e)
+			c.setProtocol(0, peer.ProtocolRecordedEncryption-1)
+			release := c.holdWrites()
+			c.ok(c.mount(0).save("first", "makes node 0 the leader"))
+			start := time.Now()
+			c.ok(m.save("second", "data"))
+			s, err := m.link.log.Read(m.ctx)
+			c.ok(err)
+			deposed := s.Leader == c.proc(1).self
+			if deposed != (e.Algorithm != "") {
+				c.Errorf("after a change with the encryption %v, the leader is %s", e, s.Leader)
+			}
+			release()
+			c.ok(m.await(m.ctx))
+			if deposed && time.Since(start) < takeoverTime {
+				c.Error("the new leader has not waited for the old one's requests")
+			}
+		})
+	}
+}
+
+// Version 0.6 does not record the encryption of its changes.
+func TestWriterUploadsFileWithoutRecord(t *testing.T) {
+	withCluster(t, 2, 1, func(c *cluster) {
+		m := c.mountWith(1, "job", encryptions[2])
+		release := c.holdWrites()
+		c.ok(c.mount(0).save("first", "makes node 0 the leader"))
+		c.ok(m.save("second", "data"))
+		c.forge(prefix, func(s *journal.State) { s.Ops[1].FromVersion = "" })
+		release()
+		c.ok(m.await(m.ctx))
+		c.wantEncryption(encryptions[2], "second")
+	})
+}
