@@ -72,11 +72,12 @@ type sharedNodes struct {
 
 var userSecrets = map[string]string{"alice": "alices-secret-key-0123456789", "bob": "bobs-secret-key-0123456789"}
 
-func startSharedNodes(t *testing.T) sharedNodes {
-	c := start(t, cluster.Options{Nodes: 2, Keeper: true, Origin: origin.Options{Users: userSecrets}, Flags: []string{
+func startSharedNodes(t *testing.T, flags ...string) sharedNodes {
+	flags = append(flags,
 		"--allow-users", "61001,61002", "--allow-writable", "61001", "--allow-node-identity", "61002=s3://data/public",
 		"--origin-dir", t.TempDir(), "--allow-other",
-	}})
+	)
+	c := start(t, cluster.Options{Nodes: 2, Keeper: true, Origin: origin.Options{Users: userSecrets}, Flags: flags})
 	binary, err := os.ReadFile(c.Tools.Shardwell) // the original may be out of the users' reach
 	must(t, err)
 	must(t, os.WriteFile(filepath.Join(c.Cage.Dir, "shardwell"), binary, 0o755))

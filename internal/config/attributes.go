@@ -30,6 +30,9 @@ func (c Config) WithAttributes(attributes map[string]string) (Config, error) {
 	if r.isExplicit("sse") && !r.isExplicit("sse-kms-key-id") && !r.usesKMS() {
 		r.SSEKMSKeyID = "" // the key belongs to the encryption that was overridden
 	}
+	if r.SSE == SSEBucket {
+		r.SSE = "" // the form that peers of every version accept
+	}
 	return r.Config, r.check()
 }
 

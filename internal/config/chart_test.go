@@ -58,7 +58,7 @@ var textPatterns = map[string]string{
 	"azure-endpoint":      `|` + accountPattern,
 	"tenant-endpoint":     accountPattern,
 	"proxy":               `|` + NoProxy + `|https?://([^\s/?#]+@)?` + hostPattern + `/?`,
-	"sse":                 `|AES256|aws:kms|aws:kms:dsse`,
+	"sse":                 `|AES256|aws:kms|aws:kms:dsse|bucket`,
 	"sse-kms-key-id":      `[!-~]{0,1000}`,
 	"profile":             `.*`,
 	"console-bind":        `|off|((` + octetPattern + `\.){3}` + octetPattern + `|\[::1?\]):[0-9]{1,5}`,

@@ -93,7 +93,7 @@ type Config struct {
 	LazyAppends    Patterns    `name:"lazy-appends" scope:"mount" arg:"PATTERNS" help:"names of files whose appends are stored at intervals instead of at each close, such as *tfevents*:*.log, or none"`
 	AtomicFiles    Patterns    `name:"atomic-files" scope:"mount" arg:"PATTERNS" help:"names of files that keep their previous version if their writer is killed; * means all but logs"`
 	Archive        string      `name:"archive" scope:"mount" arg:"URI" help:"bucket prefix that gets a copy of the files of a writable file:// mount, and keeps deleted ones"`
-	SSE            string      `name:"sse" scope:"node,mount,write" arg:"TYPE" help:"server-side encryption of new S3 objects: AES256, aws:kms or aws:kms:dsse (default: the bucket's)"`
+	SSE            string      `name:"sse" scope:"node,mount,write" arg:"TYPE" help:"server-side encryption of new S3 objects: AES256, aws:kms, aws:kms:dsse, or bucket for its default"`
 	SSEKMSKeyID    string      `name:"sse-kms-key-id" scope:"node,mount,write" arg:"KEY" help:"ID, ARN or alias of the KMS key for --sse"`
 	Consistency    Consistency `name:"consistency" scope:"node,mount" arg:"MODE" help:"metadata revalidation: auto, ttl=DURATION, open or immutable"`
 	UID            int         `name:"uid" scope:"node,mount" arg:"UID" help:"owner of the files; -1 means the mounting user"`

@@ -93,7 +93,8 @@ func resolveOptions(node config.Config, req Request) (config.Config, error) {
 	if !opts.Writable && req.Options["sse"] == "" && req.Options["sseKmsKeyId"] == "" {
 		opts = opts.WithoutEncryption()
 	}
-	if opts.SSE != "" && !opts.Writable && req.Tenant.Name == "" { // a Pod may mount a writable volume read-only
+	namesEncryption := opts.SSE != "" || req.Options["sse"] != ""
+	if namesEncryption && !opts.Writable && req.Tenant.Name == "" { // a Pod may mount a writable volume read-only
 		return opts, &config.Error{What: "a read-only mount has nothing to encrypt", Do: "remove --sse"}
 	}
 	if opts.Writable {

@@ -153,6 +153,10 @@ func (p Policy) Check(r Request) (dir string, err error) {
 		return "", deniedf("%s may not accept requester-pays charges for the node's account: "+
 			"give the %s its own credentials, or omit the option", p.tenant(r.Namespace), p.noun())
 	}
+	if r.Options["sse"] == config.SSEBucket && !r.OwnCredentials {
+		return "", deniedf("%s may not decline the node's encryption with the node's identity: "+
+			"give the %s its own credentials, or omit the option \"sse\"", p.tenant(r.Namespace), p.noun())
+	}
 	if IsCloud(r.URI) {
 		return dir, cmp.Or(p.checkCloudEndpoint(Scheme(r.URI), r.Options, nodeCredentials), p.checkNamespace(r))
 	}

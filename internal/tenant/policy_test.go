@@ -14,3 +14,14 @@ func TestTenantCannotChargeTheNodesAccount(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyOwnCredentialsDeclineEncryption(t *testing.T) {
+	for _, own := range []bool{false, true} {
+		p := Policy{NodeWrites: []string{"*=*"}, Writable: []string{"*"}}
+		options := map[string]string{"writable": "true", "sse": "bucket"}
+		_, err := p.Check(Request{Namespace: "a", URI: "s3://b/", Options: options, OwnCredentials: own})
+		if (err == nil) != own {
+			t.Errorf("own credentials %v: %v", own, err)
+		}
+	}
+}

@@ -28,7 +28,7 @@ func (s *Service) prepareArchive(ctx context.Context, m *mount.Mount) error {
 	warning, err := s.Archives.Prepare(ctx, &access)
 	m.SetCapabilities(access.Capabilities) // the writer of a directory needs none
 	warn(m, warning)
-	return err
+	return s.advise(m, err)
 }
 
 // withArchive starts an archive client for m, and returns a WriteBehind whose progress includes the archive. If m has

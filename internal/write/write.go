@@ -80,11 +80,11 @@ func (s *Service) prepare(ctx context.Context, m *mount.Mount) error {
 	}
 	check := func(ctx context.Context) error { return writable.Check(ctx, cfg, writer) }
 	if err := s.Origins.FailFast(ctx, m.Bucket, check); err != nil {
-		return err
+		return s.advise(m, err)
 	}
 	peer := m.Options.Durability == config.DurabilityPeer
 	if err := s.probe(ctx, m, writer, peer); err != nil {
-		return err
+		return s.advise(m, err)
 	}
 	if peer {
 		return s.preparePeer(ctx, m, writer)
@@ -104,6 +104,18 @@ func (s *Service) prepare(ctx context.Context, m *mount.Mount) error {
 		)
 	}
 	return nil
+}
+
+// advise adds advice to err, the result of a test of m's writes, if m could do without the node's encryption.
+func (s *Service) advise(m *mount.Mount, err error) error {
+	principal := m.Principal
+	if m.Archive != nil {
+		principal = m.Archive.Principal
+	}
+	if principal.IsNode() {
+		return err
+	}
+	return m.Options.AdviseOnEncryption(err, s.Node)
 }
 
 // probe records the capabilities of m's origin, which must include those for a journal if peer is set.

@@ -81,6 +81,9 @@ func (s *VolumeService) modify(ctx context.Context, a Access, f func(directory) 
 	if d.writer == nil || d.Prefix == "" || !d.Principal.Bucket().IsObjectStore() {
 		return fmt.Errorf("%w: %s is not a writable directory in a bucket", objstore.ErrInvalid, a.URI)
 	}
+	if a.Credentials.Given() {
+		return d.Options.AdviseOnEncryption(f(d), s.Node)
+	}
 	return f(d)
 }
 
