@@ -36,6 +36,7 @@ func (p *Pool) addClouds() error {
 		}
 		if err == nil {
 			p.clients[clientKey{origin, chunk.NodeIdentity}] = &client{cloud: own, refs: 1}
+			p.own.endpoints = append(p.own.endpoints, origin)
 		}
 		for _, url := range append([]string{own.Endpoint}, p.cfg.TenantEndpoints...) {
 			anonymous := own

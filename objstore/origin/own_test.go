@@ -8,6 +8,7 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/s3"
 )
 
 // answeringStore gives the same answer to every lookup.
@@ -21,12 +22,12 @@ func (s answeringStore) Head(context.Context, string) (objstore.Info, error) {
 }
 
 func TestUsersCannotCauseCredentialFailures(t *testing.T) {
-	p, err := New(Config{Timeout: time.Hour, Logger: slog.New(slog.DiscardHandler)})
+	const s3Origin = "http://own"
+	p, err := New(Config{S3: s3.Config{Endpoint: s3Origin}, Timeout: time.Hour, Logger: slog.New(slog.DiscardHandler)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer p.Close()
-	const s3Origin = "http://own"
 	missing := objstore.NoVerdict(objstore.ErrCredentials)
 	for _, step := range []struct {
 		name, origin string
@@ -40,6 +41,9 @@ func TestUsersCannotCauseCredentialFailures(t *testing.T) {
 		{"a gated repository", chunk.HubOrigin, chunk.NodeIdentity, objstore.ErrCredentials, 0},
 		{"rejected keys", s3Origin, chunk.NodeIdentity, objstore.ErrCredentials, 1},
 		{"valid keys", s3Origin, chunk.NodeIdentity, nil, 0},
+		{"a wrong server", "http://other", chunk.NodeIdentity, objstore.ErrCredentials, 0},
+		{"a second server", "http://second", chunk.NodeIdentity, nil, 0},
+		{"keys that it no longer accepts", "http://second", chunk.NodeIdentity, objstore.ErrCredentials, 1},
 		{"a denied file", s3Origin, chunk.NodeIdentity, objstore.ErrPermission, 0},
 		{"another cloud", "gs+http://other", chunk.NodeIdentity, missing, 0},
 		{"a revoked role", s3Origin, chunk.NodeIdentity, missing, 1},
