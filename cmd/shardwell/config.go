@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"io"
+	"os"
 
 	"github.com/spf13/cobra"
 
@@ -16,14 +17,18 @@ func newConfig(s streams) *cobra.Command {
 		Short: "Print the effective configuration",
 		Long: `Print every option with its value and source, as YAML that --config accepts. Flags override
 environment variables, which override the configuration file, and last come the AWS variables and
-profiles. Passwords in URLs are masked.`,
+profiles. Passwords in URLs are masked. Without --config or a node flag, the file is that of the service,
+/etc/shardwell/node.yaml, if it exists.`,
 		Example: `  shardwell config
-  shardwell config --config /etc/shardwell/node.yaml`,
+  shardwell config --config node.yaml`,
 		Args: exactArgs(),
 	}
 	opts := configured(cmd, mountScopes...)
 	asJSON := cmd.Flags().Bool("json", false, "print JSON")
 	cmd.RunE = func(*cobra.Command, []string) error {
+		if describesService(opts) {
+			opts.file = serviceConfigFile
+		}
 		cfg, err := opts.resolve()
 		if err != nil {
 			return err
@@ -37,6 +42,17 @@ profiles. Passwords in URLs are masked.`,
 		return configYAML(s.out, cfg)
 	}
 	return cmd
+}
+
+// describesService reports whether a service is configured, and opts select no other file or node.
+func describesService(opts *options) bool {
+	socket, configured := serviceSocket()
+	if !configured || opts.file != "" || os.Getenv(config.EnvFile) != "" {
+		return false
+	}
+	cfg, _ := opts.load() // the caller reports an error
+	namesOtherSocket := cfg.Source("control-socket").Kind != "default" && cfg.ControlSocket != socket
+	return !hasNodeFlags(cfg) && !namesOtherSocket
 }
 
 // configYAML prints one option per line, with its source as a comment.
