@@ -135,6 +135,31 @@ func TestSharedNode(t *testing.T) {
 	}
 }
 
+func TestRootFollowsAdviceOnAUsersMount(t *testing.T) {
+	s := startSharedNodes(t)
+	project := filepath.Join(s.Cage.Dir, "project") // which Alice reaches only through a group
+	must(t, os.Mkdir(project, 0o700))
+	must(t, os.Chown(project, 0, projectGID))
+	must(t, os.Chmod(project, 0o770))
+	dir := project + "/it's $(mine)"
+	s.alice.env = append(s.alice.env, "DIR="+dir)
+	s.alice.run(0, "mounted", `mkdir "$DIR"; shardwell mount s3://data/alice/out "$DIR" --writable`)
+	s.bob.run(1, "ask that user", "shardwell status "+project+"/it*")
+	for name, want := range map[string]string{"status": "Mount: ", "sync": "has all changes"} {
+		r, _ := s.Nodes[0].Command(name, dir)
+		advice := regexp.MustCompile("run `(.*)`").FindStringSubmatch(r.Stderr)
+		if advice == nil {
+			t.Fatalf("%s gives no advice: %s", name, r.Stderr)
+		}
+		out, err := exec.Command("sh", "-c", advice[1]).CombinedOutput()
+		if err != nil || !strings.Contains(string(out), want) {
+			t.Errorf("%s: %v: %s", advice[1], err, out)
+		}
+	}
+	_, err := s.Nodes[0].Run("umount", dir)
+	must(t, err)
+}
+
 func attackMountsOfOthers(t *testing.T, s sharedNodes) {
 	s.carol.run(1, "--allow-users", "mkdir m; shardwell mount s3://data/alice m")
 	s.carol.run(1, "--allow-users", "shardwell status")

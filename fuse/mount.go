@@ -133,6 +133,20 @@ func (m MountEntry) MountedBy(uid uint32) bool {
 	return m.Ours() && slices.Contains(strings.Split(m.options, ","), fmt.Sprint("user_id=", uid))
 }
 
+// Owner returns the decimal IDs of the user and the group that a process needs in order to access m if it is
+// [MountEntry.Private]. They are empty unless m is a FUSE mount.
+func (m MountEntry) Owner() (uid, gid string) {
+	for option := range strings.SplitSeq(m.options, ",") {
+		switch name, value, _ := strings.Cut(option, "="); name {
+		case "user_id":
+			uid = value
+		case "group_id":
+			gid = value
+		}
+	}
+	return uid, gid
+}
+
 // Private reports whether m is a Shardwell mount that only its own user can access.
 func (m MountEntry) Private() bool {
 	return m.Ours() && !slices.Contains(strings.Split(m.options, ","), "allow_other")

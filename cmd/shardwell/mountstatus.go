@@ -8,8 +8,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -92,31 +90,13 @@ func readReport(dir string) (*report.MountStatus, error) {
 	switch {
 	case errors.Is(err, unix.ENODATA) || errors.Is(err, unix.ENOTSUP):
 		return nil, usagef("%s is not in a Shardwell mount: omit it to see the node's status", dir)
-	case errors.Is(err, unix.EACCES) && inMountOfAnotherUser(dir):
-		return nil, fmt.Errorf("%s: %w: only the user who mounted it has access: mount it with --allow-other", dir, err)
 	case err != nil:
-		return nil, fmt.Errorf("%s: %w", dir, err)
+		return nil, accessError(dir, err)
 	case n == 0:
 		return nil, fmt.Errorf("%s has been unmounted", dir)
 	}
 	r := new(report.MountStatus)
 	return r, protojson.UnmarshalOptions{DiscardUnknown: true}.Unmarshal(buf[:n], r)
-}
-
-// inMountOfAnotherUser reports whether dir leads into a mount that another user has made without --allow-other.
-func inMountOfAnotherUser(dir string) bool {
-	dir, err := filepath.Abs(dir)
-	if err != nil {
-		return false
-	}
-	// The kernel refuses even a stat of such a mount's root, so resolving the path fails there.
-	_, err = filepath.EvalSymlinks(dir)
-	refused, ok := errors.AsType[*os.PathError](err)
-	if !ok {
-		return false
-	}
-	m, _, err := fuse.MountOn(refused.Path)
-	return err == nil && m.Private() && !m.MountedBy(uint32(os.Geteuid()))
 }
 
 // formatReport gives the verdict first, and then the figures behind it.

@@ -72,7 +72,7 @@ func uploadProgress(dir, suffix string) (p writable.Progress, err error) {
 	case errors.Is(err, unix.EIO):
 		return p, fmt.Errorf("%s: cannot read the journal: see the node's log", dir)
 	case err != nil:
-		return p, fmt.Errorf("%s: %w", dir, err)
+		return p, accessError(dir, err)
 	}
 	err = json.Unmarshal(buf[:n], &p)
 	if err == nil && p.Fatal != "" {
