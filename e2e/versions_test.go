@@ -84,6 +84,7 @@ func TestReplacedWhileOpen(t *testing.T) {
 			for _, f := range files {
 				readOld(t, f, old)
 			}
+			awaitOutput(t, c.Nodes[0], `Last error: +stale file handle`, "status", dirs[c.Nodes[0]])
 			for _, dir := range dirs {
 				path := filepath.Join(dir, "k")
 				if change.size == 0 {

@@ -73,7 +73,8 @@ const maxErrno = 134
 type RequestStats struct {
 	Ops    [NumOps]Histogram
 	Errors [maxErrno]atomic.Int64 // by error number; index 0 counts unknown ones
-	// FailedAt holds when each error number was last returned, in Unix nanoseconds.
+	// FailedAt holds when each error number was last returned, in Unix nanoseconds. ESTALE counts only for a read,
+	// because for other requests it may just make the kernel repeat a lookup.
 	FailedAt [maxErrno]atomic.Int64
 	// CredentialsFailedAt is when a request last failed for lack of valid credentials, which the error number does not
 	// tell from a denied file. The file system sets it.
@@ -99,6 +100,8 @@ func (s *RequestStats) observe(opcode uint32, start time.Time, errno syscall.Err
 		s.Errors[0].Add(1)
 	} else if errno != 0 {
 		s.Errors[errno].Add(1)
-		s.FailedAt[errno].Store(time.Now().UnixNano())
+		if errno != syscall.ESTALE || opcode == opRead {
+			s.FailedAt[errno].Store(time.Now().UnixNano())
+		}
 	}
 }

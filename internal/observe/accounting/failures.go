@@ -15,16 +15,18 @@ import (
 // metrics of a mount that has ended.
 const ErrorWindow = groupRetention
 
-// failures are the errors that a program cannot expect in normal operation, unlike ENOENT. ESTALE is
-// left out because the mount also uses it to make the kernel repeat a lookup.
+// failures are the errors that a program cannot expect in normal operation, unlike ENOENT.
 var failures = []syscall.Errno{
 	syscall.EIO, syscall.EACCES, syscall.ENOSPC, syscall.EDQUOT, syscall.ENFILE, syscall.ENOMEM,
 }
 
+// lastErrors adds the error of a reader whose file was overwritten, which does not concern the administrator.
+var lastErrors = append(slices.Clip(failures), syscall.ESTALE)
+
 // LastError describes the latest failure of a mount with its age, or returns "" if there was none. It also reports
 // whether that failure is within [ErrorWindow]. It omits the cause, which can quote the request of another tenant.
 func LastError(s *kernel.RequestStats) (text string, isRecent bool) {
-	errno := slices.MaxFunc(failures, func(a, b syscall.Errno) int {
+	errno := slices.MaxFunc(lastErrors, func(a, b syscall.Errno) int {
 		return cmp.Compare(s.FailedAt[a].Load(), s.FailedAt[b].Load())
 	})
 	at := s.FailedAt[errno].Load()

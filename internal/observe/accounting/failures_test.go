@@ -17,6 +17,7 @@ func TestErrorOutlastsItsJobAndMount(t *testing.T) {
 		want                       string
 	}{
 		{errno: syscall.ENOENT},
+		{errno: syscall.ESTALE, want: "stale file handle, 1m17s ago"},
 		{errno: syscall.EIO, ofTenant: true, isFault: true, want: "input/output error, 1m17s ago"},
 		{errno: syscall.EACCES, ofTenant: true, want: "permission denied, 1m17s ago"},
 		{errno: syscall.EACCES, isFault: true, want: "permission denied, 1m17s ago"},
