@@ -76,6 +76,9 @@ type Config struct {
 	// OriginPath returns the state of the network between this node and a bucket. It must not block.
 	OriginPath func(objstore.Bucket) objstore.Path
 
+	// LinkRate is the speed of this node's network link in bytes per second, or 0 if it is unknown.
+	LinkRate float64
+
 	// CountStall tracks how many fetches and opens are blocked on disk writes. It is called with delta 1 when such a
 	// wait begins, and with -1 when the wait ends. id is the object that is being written.
 	CountStall func(id chunk.ObjectID, delta int64)

@@ -71,6 +71,7 @@ type Stats struct {
 	MemoryBlocks atomic.Int64 // gauge: blocks in memory
 
 	// BusyForPeers is the Unix time at which a download for another node's reader last found the link saturated.
+	// It stays 0 without [Config.LinkRate], because a slow origin looks the same.
 	BusyForPeers atomic.Int64
 }
 

@@ -73,6 +73,14 @@ func TestMessagesOfAContendedCache(t *testing.T) {
 	}
 }
 
+func TestStatusNamesTheRateLimit(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--max-origin-rate", "2Mi"}})
+	put(t, c, "d/", 24, 4<<20)
+	dir := mountOn(t, c.Nodes[0], bucketURI+"d")
+	startJob(t, dir, "exec cat *")
+	awaitOutput(t, c.Nodes[0], `which --max-origin-rate limits to 2.0 MiB/s for the cluster\n`, "status", dir)
+}
+
 func TestMessagesForAnotherUser(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 1})
 	put(t, c, "d/sub/", 1, 1)

@@ -30,6 +30,13 @@ func TestReplicasFollowATrainer(t *testing.T) {
 	c.Origin.Reset()
 	out, err := command(t, pythonWait, c.Tools.Python, args...)
 	must(t, err)
+	for i, n := range c.Nodes[1:] {
+		r, err := n.Run("status", args[len(args)-3+i])
+		must(t, err)
+		if strings.Contains(r.Stdout, "--consistency") || strings.Contains(r.Stdout, "snapshot") {
+			t.Errorf("the advice would hide new weights:\n%s", r.Stdout)
+		}
+	}
 	all := c.Origin.Requests().WithoutHedges()
 	weights := all.Where(func(r origin.Request) bool { return strings.HasSuffix(r.Key, ".safetensors") })
 	copies := float64(weights.Of(origin.OpGet).Bytes()) / (versions * size)

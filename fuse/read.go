@@ -72,6 +72,8 @@ func (f *readPath) observeOpen(h *handle, out *gofuse.OpenOut) {
 		h.reads.ReadsUnseen()
 	}
 	if h.Backing == 0 && h.object.Size > maxSmallFileBytes {
+		f.handles.stats.OpenedShards.CompareAndSwap(false, prefetch.IsShard(h.key))
+		f.handles.stats.OpenedWeights.CompareAndSwap(false, prefetch.IsWeights(h.key))
 		mode := f.handles.prefetch.Mode()
 		cached := isCached(h.file, h.object.Size)
 		h.pageCache.onDisk.Store(cached)

@@ -84,6 +84,8 @@ type RequestStats struct {
 	WrittenBytes atomic.Int64
 	OpenedBytes  atomic.Int64 // size of the files that were opened for reading
 	CachedOpens  atomic.Int64 // opens that the kernel served by passthrough or from its page cache
+	// OpenedShards and OpenedWeights are set once a large file of that kind has been opened for reading.
+	OpenedShards, OpenedWeights atomic.Bool
 	// FetchedBytes and DownloadedBytes count the bytes that the origin has sent to any node on behalf of this mount.
 	// FetchedBytes covers reads and their lookahead. DownloadedBytes covers speculative downloads.
 	FetchedBytes, DownloadedBytes atomic.Int64

@@ -109,6 +109,12 @@ var shardName = regexp.MustCompile(`^(.*-)([0-9]{1,9})(-of-([0-9]{1,9})\.[a-z]+)
 // IsStreamed reports whether files like name are usually read in order and in large pieces.
 func IsStreamed(name string) bool { return kindOf(name).isStreamed() }
 
+// IsShard reports whether files like name hold the samples of a dataset, as tar files do.
+func IsShard(name string) bool { return kindOf(name) == kindShard }
+
+// IsWeights reports whether files like name hold a model or a checkpoint.
+func IsWeights(name string) bool { return kindOf(name).isWeights() }
+
 // isModelShard reports whether name is like model-00001-of-00004.safetensors.
 func isModelShard(name string) bool { return kindOf(name).isWeights() && shardName.MatchString(name) }
 

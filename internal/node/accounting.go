@@ -3,6 +3,7 @@ package node
 import (
 	"cmp"
 	"encoding/json"
+	"net/netip"
 	"slices"
 	"strings"
 	"syscall"
@@ -17,7 +18,9 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/observe/accounting"
+	"github.com/shardwell/shardwell/internal/observe/doctor"
 	"github.com/shardwell/shardwell/internal/report"
+	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/origin"
 	"github.com/shardwell/shardwell/peer/slow"
 )
@@ -58,6 +61,17 @@ func (n *Node) checkDisksAfterFault() {
 	}
 }
 
+// linkRate implements [cache.Config.LinkRate].
+func (n *Node) linkRate() float64 {
+	var self netip.Addr
+	for _, m := range n.cluster.Group.Members() {
+		if m.Self {
+			self = m.Addr.Addr()
+		}
+	}
+	return doctor.LinkRate(self)
+}
+
 // isOnDrive reports whether d is on any file system but tmpfs.
 func isOnDrive(d *disk.Dir) bool {
 	var st unix.Statfs_t
@@ -82,6 +96,8 @@ func (n *Node) conditionsOf(m *mount.Mount) (c accounting.Conditions) {
 		c.LastRefusal = n.lastRefusal()
 	}
 	c.BusyForPeers = time.Unix(n.cache.Stats().BusyForPeers.Load(), 0)
+	c.MaxOriginRate = int64(n.cfg.MaxOriginRate)
+	c.LastThrottled = n.rateLimits.Origin(objstore.Endpoint(m.Bucket.Origin)).LastThrottled()
 	c.FailedSaves = m.Session.FailedSaves()
 	c.Notices = m.Session.Notices()
 	c.PeerDurability = m.Generation != ""
@@ -142,7 +158,9 @@ func (n *Node) mountStatus(m *mount.Mount) string {
 	freshness := m.Session.Freshness()
 	st.BulkFiles = freshness.BulkFiles
 	st.BulkTtlSeconds = freshness.BulkTTL.Seconds()
-	st.ChangingFile = strings.ToValidUTF8(freshness.Changing, "?")
+	if m.Options.Consistency.Mode != config.ConsistencyOpen { // which is meant for files that change
+		st.ChangingFile = strings.ToValidUTF8(freshness.Changing, "?")
+	}
 	for _, d := range n.admin.DiskReports() { // not in conditionsOf, because it can wait for a disk
 		if d.ShrunkFromBytes > 0 {
 			st.Problems = append(st.Problems, d.Shrinkage())

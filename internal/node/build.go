@@ -299,6 +299,7 @@ func (n *Node) buildCache() (err error) {
 		ProtectFor:        time.Duration(n.cfg.ProtectFor),
 		History:           n.downloads,
 		CountStall:        func(id chunk.ObjectID, delta int64) { n.disks.DirFor(id).Stats().Stalled.Add(delta) },
+		LinkRate:          n.linkRate(),
 		MayBypass:         n.mayBypassCache,
 		OriginUnreachable: n.origins.Health().Unreachable,
 		OriginPath:        n.origins.Path,

@@ -126,6 +126,7 @@ func (n *node) build() {
 		Geometry: g, Disk: &n.disk, Arena: n.arena, Peers: n.peers, Level: n.peers.Level, Logger: n.log,
 		Origin: &cache.OriginFetcher{Geometry: g, Origins: n, Arena: n.arena}, ProgressTimeout: originTimeout,
 		Owns: n.owns, Lender: mounts.Open(budget.Admin).Cache(budget.Memory),
+		LinkRate: float64(g.Scale(int64(c.linkRate))),
 	}
 	if n.membership != nil {
 		cfg.OwnsPart = n.membership.Ring.OwnsPartOf

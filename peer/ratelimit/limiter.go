@@ -17,6 +17,8 @@ const (
 	minDemandDivisor = 100                // and at least 1/minDemandDivisor of the cluster's rate
 	minWakeBytes     = 4 << 10            // smallest amount for which a waiter wakes up
 	maxSleep         = 100 * time.Millisecond
+	// throttlePeriod is long enough that the wait for a new coordinator and a larger lease is less than half of it.
+	throttlePeriod = 2 * (settleTime + leaseTTL)
 )
 
 type limiterConfig struct {
@@ -42,6 +44,10 @@ type limiter struct {
 	used    float64       // bytes consumed since the last request
 	waited  bool          // whether a caller was throttled since the last request
 	changed chan struct{} // closed and replaced when a new lease arrives
+
+	periodStart   time.Time     // of the current throttlePeriod
+	slept         time.Duration // by callers in that period
+	lastThrottled time.Time     // end of the latest period in which they slept for most of the time
 }
 
 func newLimiter(cfg limiterConfig) *limiter {
@@ -64,6 +70,7 @@ func (l *limiter) WaitN(ctx context.Context, n int) error {
 		if left <= 0 {
 			return nil
 		}
+		start := time.Now()
 		timer := time.NewTimer(retry)
 		select {
 		case <-timer.C:
@@ -73,6 +80,21 @@ func (l *limiter) WaitN(ctx context.Context, n int) error {
 			return context.Cause(ctx)
 		}
 		timer.Stop()
+		l.noteSleep(start, time.Now())
+	}
+}
+
+// noteSleep records that a caller has waited for tokens from start to end.
+func (l *limiter) noteSleep(start, end time.Time) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.slept += end.Sub(start)
+	if elapsed := end.Sub(l.periodStart); elapsed >= throttlePeriod {
+		if l.slept > elapsed/2 {
+			l.lastThrottled = end
+		}
+		l.periodStart = end
+		l.slept = 0
 	}
 }
 

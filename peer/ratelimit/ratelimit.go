@@ -84,6 +84,20 @@ func (o Origin) WaitN(ctx context.Context, n int) error {
 	return err
 }
 
+// LastThrottled returns when the limit last held up this node's transfers for most of a few seconds. It returns the
+// zero time if that has not happened since the node last left the origin unused for a minute.
+func (o Origin) LastThrottled() time.Time {
+	o.manager.mu.Lock()
+	l := o.manager.limiters[o.name]
+	o.manager.mu.Unlock()
+	if l == nil {
+		return time.Time{}
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.lastThrottled
+}
+
 func (m *Manager) acquire(origin string) *activeLimiter {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -203,3 +203,21 @@ func TestMalformedLeaseRequest(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyALimitThatIsReachedThrottles(t *testing.T) {
+	for _, share := range []float64{0.1, 0.5, 2} { // the speed of the origin, relative to the limit
+		withCluster(t, 3, func(t *testing.T, c *testCluster) {
+			const readBytes = 1 << 20
+			o := c.managers[0].Origin("o")
+			ticks := time.Tick(time.Duration(readBytes / (share * testRate) * float64(time.Second)))
+			for start := time.Now(); time.Since(start) < 4*throttlePeriod; <-ticks {
+				if err := o.WaitN(t.Context(), readBytes); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if throttled := !o.LastThrottled().IsZero(); throttled != (share > 1) {
+				t.Errorf("at %g times the limit, throttled = %t", share, throttled)
+			}
+		})
+	}
+}

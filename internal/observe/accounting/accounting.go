@@ -260,6 +260,8 @@ func (l *Ledger) Report(session Session) (*report.MountStatus, bool) {
 	c := m.Conditions()
 	c.onlyHits = m.onlyHits
 	c.drive = m.drive
+	c.readsShards = session.Requests().OpenedShards.Load()
+	c.readsWeights = session.Requests().OpenedWeights.Load()
 	total := m.counters()
 	processes := int64(len(m.readers))
 	l.mu.Unlock() // c.Sizes may wait for a disk
@@ -271,6 +273,8 @@ func (l *Ledger) Report(session Session) (*report.MountStatus, bool) {
 	lasting.Names = c.Names
 	lasting.onlyHits = c.onlyHits
 	lasting.drive = c.drive
+	lasting.readsWeights = c.readsWeights
+	lasting.MaxOriginRate = c.MaxOriginRate
 	lasting.CacheInMemory = c.CacheInMemory
 	lastError, isRecent := LastError(session.Requests())
 	c.failedRecently = isRecent

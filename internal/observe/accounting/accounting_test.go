@@ -473,7 +473,7 @@ func TestAdviceNamesTheCauseOfLookups(t *testing.T) {
 	c.OriginRequests[objstore.OpHead] = c.Opens
 	for names, want := range map[Names]string{
 		{Consistency: "open", Writable: true}:                     "read-only mount",
-		{Consistency: "open", Authorizes: true}:                   "at every open",
+		{Consistency: "open", Authorizes: true}:                   "each open must then ask the origin",
 		{Consistency: "ttl"}:                                      "less often",
 		{Consistency: "auto", Authorizes: true}:                   "do not rotate",
 		{Consistency: "auto", Authorizes: true, StrictAuth: true}: "--strict-auth",

@@ -48,6 +48,8 @@ type Conditions struct {
 	LastWarmUp      time.Time        // when the node last fetched data for any warm-up
 	LastRefusal     time.Time        // when the node last had no room for a download; the ring fills all owners alike
 	BusyForPeers    time.Time        // when downloads for other nodes last shared a saturated link
+	MaxOriginRate   int64            // the cluster's limit in bytes per second, or 0
+	LastThrottled   time.Time        // when that limit last held up this node
 	FailedSaves     string           // the latest files that were not stored, or ""
 	Notices         []string         // further problems
 	SlowMembers     []*report.Member // the slow members that the mount's reads avoid
@@ -58,6 +60,8 @@ type Conditions struct {
 
 	drive          string // the cache directory to which the latest drive wait was attributed
 	onlyHits       bool   // the latest reads needed no data from the origin; see meter.noteReads
+	readsShards    bool   // the mount has opened shards of a dataset
+	readsWeights   bool   // the mount has opened a model or a checkpoint
 	failedRecently bool   // see LastError
 }
 

@@ -43,6 +43,13 @@ const (
 	// longTTL is the longest TTL that the consistency mode auto chooses.
 	longTTL = time.Hour
 
+	// reachedShare is the share of --max-origin-rate from which one mount's downloads count as limited by it.
+	reachedShare = 0.8
+
+	warmFirst = "load the dataset before the job with `shardwell warm`"
+	// pollAdvice names no option, because any other consistency would make a poller miss changes.
+	pollAdvice = "nothing if the job polls for changes, since each open must then ask the origin; " +
+		"read files that do not change through a second mount with the default options"
 	checkOrigin = "check the origin and the network"
 	makeRoom    = "enlarge the cache, or have root load the job's directory with `shardwell warm --force DIR`, " +
 		"which evicts the least recently read data that is not pinned"
@@ -55,7 +62,7 @@ type explanation struct {
 }
 
 var explanations = []explanation{
-	{activity.Origin, Origin, "data from the origin", "load the dataset before the job with `shardwell warm`"},
+	{activity.Origin, Origin, "data from the origin", warmFirst},
 	{activity.Metadata, Origin, "listings and lookups", ""}, // see Names.adviseOnLookups
 	{activity.Upload, Origin, "saves to be uploaded", "save in the background or, if the other nodes are faster to " +
 		"reach than the bucket, mount with `--durability peer`"},
@@ -64,12 +71,34 @@ var explanations = []explanation{
 	{activity.CPU, CPU, "a CPU", "give the job and the Shardwell daemon more CPU time"},
 }
 
-// busyLink explains waits for uncached data, which crosses the links of both its owner and its reader.
-var busyLink = explanation{
-	activity.Origin, Origin, "data from the origin, while this node's link was busy with downloads for other nodes",
-	"load the dataset before the job with `shardwell warm` or, for a checkpoint of which each file has one " +
-		"reading node, mount with `--unshared`",
+// explainUncached returns the limit that is known to slow the uncached data of a period, or else usual.
+func explainUncached(usual explanation, c Counters, now Conditions) explanation {
+	e := explanation{activity.Origin, Origin, "data from the origin", warmFirst}
+	// A node that downloads nothing itself is never throttled, but its mount can use up the limit.
+	usesUpLimit := float64(c.OriginBytes) >= reachedShare*float64(now.MaxOriginRate)*c.Active.Seconds()
+	switch {
+	case now.MaxOriginRate > 0 && (usesUpLimit || time.Since(now.LastThrottled) < window):
+		e.what += fmt.Sprintf(", which --max-origin-rate limits to %s/s for the cluster",
+			humanize.IBytes(uint64(now.MaxOriginRate)))
+		e.advice += ", or raise --max-origin-rate on all nodes"
+	case time.Since(now.BusyForPeers) < window: // uncached data crosses the links of both its owner and its reader
+		e.what += ", while this node's link was busy with downloads for other nodes"
+		if !now.readsShards && !now.servesModel() { // other nodes will need the same files
+			e.advice += " or, for a checkpoint of which each file has one reading node, mount with `--unshared`"
+		}
+	default:
+		return usual
+	}
+	return e
 }
+
+// servesModel reports whether the mount reads weights with the options that docs/guides/serving.md recommends.
+func (c Conditions) servesModel() bool {
+	return c.readsWeights && (c.Prefetch == "whole" || c.Names.followsChanges())
+}
+
+// followsChanges reports whether a read-only mount was set up to see each change at once.
+func (n Names) followsChanges() bool { return n.Consistency == "open" && !n.Writable }
 
 // judge returns the bottleneck of a period, with a reason and advice. If the origin sent far more than was read, the
 // advice addresses that excess, unless the job mostly waits for something else.
@@ -122,6 +151,8 @@ func (c Counters) waitsForOtherThan(cause activity.Cause) bool {
 // adviseOnExcess names the cause of traffic that no reader has used.
 func adviseOnExcess(c Counters, now Conditions) string {
 	switch {
+	case now.servesModel() && now.Prefetch == "whole":
+		return "nothing: the model is being fetched ahead of its loader"
 	case now.Prefetch == "whole":
 		return "mount with `--prefetch auto`, unless the job will read the rest of its files"
 	case 2*c.DownloadedBytes > c.OriginBytes:
@@ -176,8 +207,8 @@ func explainWaits(c Counters, now Conditions) (bottleneck, reason, advice string
 	}
 	waitsForNetwork := worst.cause == activity.Origin || worst.cause == activity.Peers
 	mostlyUncached := 2*c.Bytes[activity.FromOrigin] > c.ReadBytes()
-	if waitsForNetwork && mostlyUncached && time.Since(now.BusyForPeers) < time.Minute {
-		worst = busyLink
+	if waitsForNetwork && mostlyUncached {
+		worst = explainUncached(worst, c, now)
 	}
 	reason += ", mainly for " + worst.what
 	bottleneck = worst.bottleneck
@@ -203,10 +234,12 @@ func (e explanation) advise(c Counters, now Conditions) string {
 		}
 	}
 	meanBytes := c.OpenedBytes / max(1, c.Opens)
-	readsManyFiles := c.Opens >= manyFiles && c.OpenedBytes > c.WrittenBytes
+	readsManyFiles := c.Opens >= manyFiles && c.OpenedBytes > c.WrittenBytes && !now.servesModel() // polls are opens
 	switch {
 	case e.bottleneck == Origin && !now.OriginDownSince.IsZero():
 		return checkOrigin
+	case e.cause == activity.Metadata && now.Names.followsChanges():
+		return pollAdvice
 	case e.cause == activity.Metadata && readsManyFiles:
 		return cmp.Or(now.Names.advise(c), now.Names.adviseOnLookups())
 	case e.cause == activity.Metadata:
@@ -282,8 +315,6 @@ func (n Names) advise(c Counters) string {
 	switch {
 	case n.Writable:
 		return "read the dataset through a read-only mount, which caches names"
-	case n.Consistency == "open":
-		return "mount with `--consistency auto`, because `open` asks the origin at every open"
 	case checksMostOpens && (n.StrictAuth || c.OpenedBytes/c.Opens > objstore.SmallObjectBytes):
 		return "use more workers, because the origin must authorize each open of a large file, " +
 			"and of any file on a node with --strict-auth"

@@ -164,3 +164,49 @@ func TestFullCacheGetsAdviceWhateverTheJobWaitsFor(t *testing.T) {
 		}
 	}
 }
+
+func TestVerdictOnUncachedData(t *testing.T) {
+	const limit = 10 << 20
+	now := time.Now()
+	for name, tt := range map[string]struct {
+		rate         int64 // of the mount's downloads
+		now          Conditions
+		want, absent string
+	}{
+		"slow bucket":       {limit / 10, Conditions{}, "from the origin", "link"},
+		"limit not reached": {limit / 10, Conditions{MaxOriginRate: limit}, "from the origin", "--max-origin-rate"},
+		"throttled node":    {limit / 10, Conditions{MaxOriginRate: limit, LastThrottled: now}, "to 10 MiB/s", "link"},
+		"throttled owners":  {limit, Conditions{MaxOriginRate: limit, BusyForPeers: now}, "raise --max-origin-rate", "link"},
+		"tar shards":        {limit, Conditions{BusyForPeers: now, readsShards: true}, "link", "--unshared"},
+	} {
+		c := Counters{Active: time.Minute, OriginBytes: 60 * tt.rate}
+		c.Waited[activity.Origin] = time.Minute
+		c.Bytes[activity.FromOrigin] = c.OriginBytes
+		if got := fmt.Sprintln(judge(c, tt.now)); !strings.Contains(got, tt.want) || strings.Contains(got, tt.absent) {
+			t.Errorf("%s: got %q, want %q and no %q", name, got, tt.want, tt.absent)
+		}
+	}
+}
+
+func TestAdviceKeepsTheServingRecipes(t *testing.T) {
+	undoes := regexp.MustCompile("--consistency|--prefetch|--unshared|snapshot|tar shards")
+	for name, now := range map[string]Conditions{
+		"loading":   {Prefetch: "whole", readsWeights: true, BusyForPeers: time.Now()},
+		"following": {Names: Names{Consistency: "open"}, readsWeights: true, BusyForPeers: time.Now()},
+	} {
+		for _, cause := range []activity.Cause{activity.Origin, activity.Peers, activity.CPU, activity.Metadata} {
+			for _, opens := range []int64{1, 1000} {
+				c := Counters{Active: time.Minute, Opens: opens, OpenedBytes: 100 << 20}
+				c.Waited[cause] = time.Minute
+				c.Bytes[activity.FromOrigin] = 1 << 20
+				if now.Prefetch == "whole" {
+					c.OriginBytes = 1 << 30 // the loader has read only the headers
+				}
+				onlyLooksUp := name == "loading" && cause == activity.Metadata // a snapshot suits a fixed model
+				if _, _, advice := judge(c, now); undoes.MatchString(advice) && !onlyLooksUp {
+					t.Errorf("%s with %d opens, waiting for %v: %s", name, opens, cause, advice)
+				}
+			}
+		}
+	}
+}

@@ -174,12 +174,23 @@ func (n Node) interfaceName() string {
 			self, _ = netip.ParseAddrPort(m.Address) // an invalid address matches no interface
 		}
 	}
+	return interfaceWith(self.Addr())
+}
+
+// LinkRate returns the speed in bytes per second of the interface with the address self, or else of the default route's
+// interface. It returns 0 if the speed is unknown, as on most virtual machines.
+func LinkRate(self netip.Addr) float64 {
+	return linkGbits(os.DirFS("/"), interfaceWith(self)) * 1e9 / 8
+}
+
+// interfaceWith returns the name of the interface with an address, or "" if there is none but loopback.
+func interfaceWith(self netip.Addr) string {
 	all, _ := net.Interfaces() // after an error, the default route applies
 	for _, i := range all {
 		addrs, _ := i.Addrs()
 		for _, a := range addrs {
 			p, err := netip.ParsePrefix(a.String())
-			if err == nil && p.Addr() == self.Addr() && !self.Addr().IsLoopback() {
+			if err == nil && p.Addr() == self && !self.IsLoopback() {
 				return i.Name
 			}
 		}
