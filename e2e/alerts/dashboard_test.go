@@ -45,7 +45,10 @@ func compareSavings(s *site) (repair func()) {
 			return s.number(s.find(`of ([\d.]+ \w+) read in`, page)) > 0.95*read
 		})
 		s.awaitScrapes()
-		panels := s.queryDashboard(time.Since(start))
+		panels, empty := s.queryDashboard(time.Since(start))
+		if len(empty) > 0 {
+			s.t.Errorf("the panels %q have no data", empty)
+		}
 		want := max(0, read-sent()) / read
 		for view, got := range map[string]float64{
 			"the savings in the status":         statusSaved / read,
@@ -64,8 +67,35 @@ func compareSavings(s *site) (repair func()) {
 	return noRepair
 }
 
-// queryDashboard runs every query over the given time, and returns a value of each panel by its title.
-func (s *site) queryDashboard(period time.Duration) map[string]string {
+// loadOnShortLivedMounts loads the dataset ten times on each node, each time through a new mount.
+func loadOnShortLivedMounts(s *site) (repair func()) {
+	const loads, size = 10, files * fileBytes
+	for _, s.node = range s.Nodes {
+		for range loads {
+			s.mount()
+			s.sh("cat DIR/* >/dev/null")
+			s.must(s.node.Umount(s.dir))
+		}
+	}
+	s.awaitScrapes()
+	s.awaitScrapes()
+	panels, _ := s.queryDashboard(time.Hour) // the panels for single jobs can miss such mounts
+	measured := s.number(panels["Origin bytes saved"])
+	opened := s.number(panels["Opened with passthrough"])
+	want := float64(int64(len(s.Nodes)*loads*size) - s.Origin.Requests().Of(origin.OpGet).Bytes())
+	s.t.Logf("saved %.0f MiB, and opened %.0f MiB with passthrough; by the origin's count %.0f MiB in all",
+		measured/(1<<20), opened/(1<<20), want/(1<<20))
+	// Each file has one owner, so at least one of the later nodes gets it from a peer. Prometheus extrapolates by
+	// one scrape, which is up to a tenth of this drill.
+	if measured < 0.9*size || opened == 0 || math.Abs(measured+opened-want) > 0.15*want {
+		s.t.Error("the dashboard is wrong")
+	}
+	return noRepair
+}
+
+// queryDashboard runs every query over the given time, and returns a value of each panel by its title. empty
+// lists the panels that lack data.
+func (s *site) queryDashboard(period time.Duration) (values map[string]string, empty []string) {
 	var dashboard struct {
 		Panels []struct {
 			Title   string
@@ -76,18 +106,18 @@ func (s *site) queryDashboard(period time.Duration) map[string]string {
 	window := fmt.Sprint(period.Milliseconds(), "ms")
 	variables := strings.NewReplacer("$node", ".*", "$namespace", ".*", "$dataset", ".*",
 		"$__range", window, "$__rate_interval", window)
-	values := make(map[string]string)
+	values = make(map[string]string)
 	for _, panel := range dashboard.Panels {
 		for _, target := range panel.Targets {
 			samples := s.query(variables.Replace(target.Expr))
 			if len(samples) > 0 {
 				values[panel.Title] = fmt.Sprint(samples[0].Value[1])
 			} else if !strings.HasSuffix(target.Expr, "> 0") { // those show only problems
-				s.t.Errorf("the panel %q has no data", panel.Title)
+				empty = append(empty, panel.Title)
 			}
 		}
 	}
-	return values
+	return values, empty
 }
 
 // number parses a number or a size.

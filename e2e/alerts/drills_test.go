@@ -48,7 +48,8 @@ var drills = map[string]drill{
 			return noRepair
 		},
 	},
-	"dashboard": {cluster: cluster.Options{Nodes: 2}, fault: compareSavings},
+	"dashboard":             {cluster: cluster.Options{Nodes: 2}, fault: compareSavings},
+	"dashboard-passthrough": {cluster: cluster.Options{Nodes: 3}, fault: loadOnShortLivedMounts},
 	"denied-tenant": {
 		fault: func(s *site) func() {
 			flag, _ := s.keys()

@@ -101,6 +101,7 @@ func (b mountBackend) Claim(ctx context.Context, m *mount.Mount) (release func()
 func (n *Node) Mount(ctx context.Context, req mount.Request) (reply mount.Reply, err error) {
 	err = n.requests.do(ctx, func(ctx context.Context) (err error) {
 		reply, err = n.mounts.Mount(ctx, req)
+		n.ledger.Track()
 		return err
 	})
 	return reply, err

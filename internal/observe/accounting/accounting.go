@@ -184,6 +184,13 @@ func (l *Ledger) sample(t tick) {
 	}
 }
 
+// Track starts to record the node's new mounts at once. Without it, a mount that ends before the next sample is missed.
+func (l *Ledger) Track() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.update(time.Now())
+}
+
 // update makes the meters and groups match the node's mounts. The caller holds l.mu.
 func (l *Ledger) update(now time.Time) {
 	current := make(map[Session]bool)

@@ -58,3 +58,16 @@ func TestDriveIsBlamedOnlyWithEvidence(t *testing.T) {
 		}
 	}
 }
+
+func TestMountThatEndsBetweenSamplesIsCounted(t *testing.T) {
+	s := new(scriptedSession)
+	mounts := []Mount{{Session: s, Conditions: noConditions}}
+	l := NewLedger(func() []Mount { return mounts })
+	l.Track()
+	s.stats.Bytes[activity.FromPeer].Add(100)
+	mounts = nil
+	l.sample(tick{now: time.Now()})
+	if got := l.Total().Bytes[activity.FromPeer]; got != 100 {
+		t.Errorf("counted %d bytes, want 100", got)
+	}
+}

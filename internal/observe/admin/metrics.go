@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/fuse"
@@ -207,6 +208,13 @@ var diskMetrics = []Metric{
 var mountMetrics = []Metric{
 	gauge("mounts", "Mounts that this node serves.").
 		from(func(s *scrape) { s.emit(int64(len(s.Mounts.All()))) }),
+	counter("mount_read_bytes_total", "The sum of volume_read_bytes_total over all mounts, from the node's start.",
+		"source").
+		from(func(s *scrape) {
+			for from, bytes := range s.Ledger.Total().Bytes {
+				s.emit(bytes, activity.Source(from).String())
+			}
+		}),
 	gauge("mounts_resuming", "Mounts inherited from the previous process that are not served yet.").
 		from(func(s *scrape) { s.emit(int64(s.Mounts.Resuming())) }),
 	gauge("keeper_connected", "1 if a keeper holds this node's mounts, otherwise 0.").
