@@ -68,6 +68,21 @@ tests:
               runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellnodedown
   - interval: 1m
     input_series:
+      - {series: 'up{job="shardwell",instance="good"}', values: '1x20'}
+      - {series: 'shardwell_mounts{job="shardwell",instance="good"}', values: '1x20'}
+      - {series: 'up{job="shardwell",instance="no-password"}', values: '0x20'}
+      - {series: 'up{job="unrelated",instance="other"}', values: '0x20'}
+    alert_rule_test:
+      - {alertname: ShardwellNodeDown, eval_time: 14m}
+      - alertname: ShardwellNodeDown
+        eval_time: 20m
+        exp_alerts:
+          - exp_labels: {job: shardwell, instance: no-password, severity: warning}
+            exp_annotations:
+              summary: Prometheus cannot scrape this node, so its other alerts cannot fire. Check its password and port.
+              runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellnodedown
+  - interval: 1m
+    input_series:
       - {series: 'shardwell_mounts_resuming{instance="bad"}', values: '2x5'}
       - {series: 'shardwell_mounts_resuming{instance="good"}', values: '2 0x4'}
     alert_rule_test:

@@ -164,6 +164,21 @@ var drills = map[string]drill{
 			return func() { s.must(s.node.Start()) }
 		},
 	},
+	"no-password": {
+		fires: []string{"NodeDown warning"},
+		names: `n2 .* alive`,
+		fault: func(s *site) func() {
+			n, err := s.AddNode("--console-bind=", "--console-password-file=")
+			s.must(err)
+			s.must(s.WaitMembers(2))
+			s.reconfigure(strings.Replace(s.config, "targets: [", "targets: ["+n.Host.IP+":7948, ", 1))
+			return func() {
+				s.reconfigure(s.config)
+				s.Nodes = s.Nodes[:1]
+				s.must(n.Stop())
+			}
+		},
+	},
 	"no-second-copy": {
 		cluster: cluster.Options{Nodes: 2},
 		fires:   []string{"DurabilityFallback warning"},

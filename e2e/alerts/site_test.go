@@ -15,6 +15,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"syscall"
 	"testing"
 	"time"
 
@@ -34,6 +35,7 @@ const (
 	files           = 12
 	fileBytes       = 2 << 20
 	consolePassword = "password-of-the-drills"
+	guideFile       = "docs/guides/monitoring.md"
 	rulesFile       = "deploy/helm/shardwell/alerts.yaml"
 )
 
@@ -45,6 +47,9 @@ type site struct {
 	dir     string        // the latest mount of node
 	monitor *cage.Host
 	serial  int
+
+	prometheus *cage.Process
+	config     string // of prometheus
 }
 
 func startSite(t *testing.T, options cluster.Options) *site {
@@ -53,9 +58,12 @@ func startSite(t *testing.T, options cluster.Options) *site {
 	s.must(os.WriteFile(password, []byte(consolePassword), 0o600))
 	options.Nodes = cmp.Or(options.Nodes, 1)
 	options.Keeper = true
+	settings := filepath.Join(t.TempDir(), "node.yaml") // what the monitoring guide adds on every node
+	lines := s.find("(?s)```yaml\n(metricsBind:.*?)```", readSource(t, guideFile))
+	s.must(os.WriteFile(settings, []byte(strings.ReplaceAll(lines, "/etc/shardwell/password", password)), 0o600))
 	options.Flags = append([]string{
-		"--metrics-bind=0.0.0.0:7948", "--console-bind=0.0.0.0:7949",
-		"--console-password-file", password, "--min-free=32Mi", "--origin-timeout=10s", "--restart-grace=10s",
+		"--config", settings, "--metrics-bind", s.find(`metricsBind: (\S+)`, lines), // the cluster's flag would win
+		"--console-bind=0.0.0.0:7949", "--min-free=32Mi", "--origin-timeout=10s", "--restart-grace=10s",
 	}, options.Flags...)
 	var err error
 	s.Cluster, err = cluster.Start(options)
@@ -84,7 +92,7 @@ func (s *site) startPrometheus(passwordFile string) {
 	for _, n := range s.Nodes {
 		targets = append(targets, n.Host.IP+":7948")
 	}
-	config := s.find("(?s)```yaml\n(rule_files:.*?)```", readSource(s.t, "docs/guides/monitoring.md"))
+	config := s.find("(?s)```yaml\n(rule_files:.*?)```", readSource(s.t, guideFile))
 	config = strings.NewReplacer("gpu-1:7948, gpu-2:7948", strings.Join(targets, ", "),
 		"/etc/prometheus/shardwell-password", passwordFile).Replace(config)
 	config += fmt.Sprintf("global: {scrape_interval: %v, evaluation_interval: %[1]v}\n", scrapeInterval)
@@ -97,8 +105,16 @@ func (s *site) startPrometheus(passwordFile string) {
 		"--storage.tsdb.path", s.Cage.Dir + "/tsdb",
 	}})
 	s.must(err)
+	s.prometheus = p
+	s.config = config
 	s.await("Prometheus is ready", func() bool { return strings.Contains(p.Output(), "Server is ready") })
 	s.awaitScrapes()
+}
+
+// reconfigure makes Prometheus load another configuration.
+func (s *site) reconfigure(config string) {
+	s.write("prometheus.yaml", config)
+	s.must(s.prometheus.Signal(syscall.SIGHUP))
 }
 
 // speedUp divides the windows, the delays and the limits on ages in the rules.

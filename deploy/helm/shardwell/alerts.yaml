@@ -57,6 +57,16 @@ groups:
         annotations:
           summary: The daemon is down, so reads on its node block or fail.
           runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellnodedown
+      - alert: ShardwellNodeDown
+        # The rule above knows only nodes that have answered.
+        expr: |
+          up == 0 unless on (job, instance) last_over_time(shardwell_mounts[1d])
+            and on (job) shardwell_mounts
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: Prometheus cannot scrape this node, so its other alerts cannot fire. Check its password and port.
+          runbook_url: https://shardwell.github.io/shardwell/alerts/#shardwellnodedown
       - alert: ShardwellMountsNotResumed
         expr: shardwell_mounts_resuming > 0
         for: 2m
