@@ -52,7 +52,7 @@ func (s *pageStore) admitOwned(o *object, b chunk.Block, class evict.Class) bool
 		if arrival.Cause == evict.Read && s.policy.StandsIn(o.Object, o.id, b.Index) {
 			class = min(class, evict.Reserved) // as on a disk
 		}
-		past := cfg.History.Recall(o.id, b.Index)
+		past := cfg.History.Recall(o.id, b.Index, now.UnixNano())
 		victim := s.victimFor(evict.NewDemand(class, arrival, evict.Expiry(now, cfg.ProtectFor), past))
 		if victim == nil {
 			if arrival.Cause == evict.Read {

@@ -171,7 +171,7 @@ func TestFullMemoryTakesNewData(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			r := newMemoryFixture(t, 128)
 			defer r.shutdown(t)
-			r.cfg.ProtectFor, r.cfg.History = time.Hour, evict.NewHistory(1<<20)
+			r.cfg.ProtectFor, r.cfg.History = time.Hour, evict.NewHistory(1<<20, time.Hour)
 			r.read(t, "epoch", 0, 48)
 			fetched := 0
 			for range 5 {

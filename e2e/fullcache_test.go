@@ -253,7 +253,7 @@ func TestFullCacheKeepsItsPartOfALargeDataset(t *testing.T) {
 		for i, tt := range []struct {
 			multiple float64
 			shuffle  bool
-			epoch    time.Duration // three times the protection, unless zero
+			epoch    time.Duration // unless zero, twice the protection: the most for which the history lasts
 		}{{1.25, true, 6 * time.Second}, {2, false, 0}, {1.25, true, 0}, {2, false, 6 * time.Second}} {
 			// The first two cases have every value.
 			if (i > 0 && !*allShapes) || (i > 1 && *brief) {
@@ -262,7 +262,7 @@ func TestFullCacheKeepsItsPartOfALargeDataset(t *testing.T) {
 			t.Run(fmt.Sprint(tt.multiple, "-", tt.epoch), func(t *testing.T) {
 				var flags []string
 				if tt.epoch > 0 {
-					flags = []string{"--protect-for", (tt.epoch / 3).String()}
+					flags = []string{"--protect-for", (tt.epoch / 2).String()}
 				}
 				// As on a real disk, the relay reserve must hold the 512 small files that a mount can prefetch. Otherwise
 				// they are downloaded again whenever the mount loses track of the order.

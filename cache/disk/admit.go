@@ -80,9 +80,10 @@ func (f *File) storeSavedCopy(run []chunk.Block) error {
 func (f *File) nextBatch(run []chunk.Block) ([]chunk.Block, evict.Past) {
 	history := f.d.cfg.History
 	batch := run[:batchLen(f, run)]
-	past := history.Recall(f.id, run[0].Index)
+	now := time.Now().UnixNano()
+	past := history.Recall(f.id, run[0].Index, now)
 	for i := 1; i < len(batch); i++ {
-		if history.Recall(f.id, batch[i].Index) != past {
+		if history.Recall(f.id, batch[i].Index, now) != past {
 			return batch[:i], past
 		}
 	}

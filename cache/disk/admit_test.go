@@ -45,7 +45,7 @@ func withOwner(t *testing.T, test func(*owner)) {
 }
 
 func (o *owner) open(cfg Config) {
-	cfg.History = evict.NewHistory(1 << 20)
+	cfg.History = evict.NewHistory(1<<20, cfg.ProtectFor)
 	o.d = openDir(o, cfg)
 	b := budget.New()
 	o.d.SetBudget(b)
@@ -168,9 +168,10 @@ func TestThirdDownloadReplacesUnreadData(t *testing.T) {
 	})
 }
 
-// Once a job has read its dataset, it evicts nothing, however long its epochs take.
+// Once a job has read its dataset, it evicts nothing. That holds only for epochs of up to twice the protection, because
+// the history must forget a dataset that returns after a week.
 func TestJobNeverEvictsItsOwnData(t *testing.T) {
-	for _, length := range []time.Duration{time.Minute, 3 * day} {
+	for _, length := range []time.Duration{time.Minute, 2*day - time.Minute} {
 		withOwner(t, func(o *owner) {
 			files := ownedFiles("d", 1.25+o.rng.Float64(), 6+o.rng.IntN(7))
 			o.epoch(files, length)
@@ -184,6 +185,41 @@ func TestJobNeverEvictsItsOwnData(t *testing.T) {
 				o.epoch(files, length)
 				o.wantCached(kept, 1, 1)
 			}
+		})
+	}
+}
+
+func TestReturningDatasetCostsOneCopy(t *testing.T) {
+	withOwner(t, func(o *owner) {
+		first, second := ownedFiles("a", 0.6, 2+o.rng.IntN(7)), ownedFiles("b", 1, 4)
+		o.epoch(first, 0)
+		time.Sleep(2 * day)
+		o.epoch(second, 0)
+		o.wantCached(first, 0, 0)
+		time.Sleep(3 * day)
+		warmed := ownedFiles("idle", 0.2, 4)
+		o.epoch(warmed, 0)
+		o.epoch(first, 0)
+		o.wantCached(first, 1, 1)
+		o.wantCached(warmed, 1, 1)
+	})
+}
+
+func TestRepeatsReplaceAnExpiredSave(t *testing.T) {
+	for _, blocks := range []int{4, 56} {
+		withOwner(t, func(o *owner) {
+			saved, files := ownedFiles("step", 0.23, blocks), ownedFiles("d", 0.85, 4)
+			for _, c := range saved {
+				o.save(c)
+			}
+			for range 5 {
+				o.epoch(files, day/6)
+			}
+			o.wantCached(saved, 1, 1)
+			for range 4 {
+				o.epoch(files, day/6)
+			}
+			o.wantCached(files, 1, 1)
 		})
 	}
 }

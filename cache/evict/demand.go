@@ -48,6 +48,7 @@ type Demand struct {
 	UpTo Class // data of this class and of lower ones gives way
 
 	Expiry      int64 // mounted data that was last read before this time counts as idle
+	SaveExpiry  int64 // likewise, but only for unread saves
 	UnreadSince int64 // mounted data that was last read before this time gives way, except for the newest saves
 	ForSave     bool  // the oldest unread saves give way if saves exceed their share, and other mounted data if not
 
@@ -70,9 +71,10 @@ func NewDemand(class Class, a Arrival, expiry int64, past Past) Demand {
 	switch a.Cause {
 	case Read:
 		// In an epoch that outlasts the protection, a job's cached data expires before it is read again. The
-		// rest of its data must not replace it.
+		// rest of its data must not replace it. A save that nobody has read is no part of such an epoch.
 		if past.Known {
 			d.Expiry = 0
+			d.SaveExpiry = expiry
 			d.UnreadSince = past.BeforeLast
 		}
 	case Save:
@@ -110,8 +112,12 @@ var classTiers = [...]tier{
 }
 
 func (d Demand) tierOf(c *Candidate, savesExceed bool) tier {
+	expiry := d.Expiry
+	if c.Mark == UnreadSave {
+		expiry = max(expiry, d.SaveExpiry)
+	}
 	switch {
-	case c.Class > Idle && !InUse(c.Class, c.LastUse, d.Expiry):
+	case c.Class > Idle && !InUse(c.Class, c.LastUse, expiry):
 		return tierUnused
 	case c.Class != Protected:
 		return classTiers[c.Class]

@@ -2,8 +2,10 @@ package evict
 
 import (
 	"encoding/binary"
+	"math"
 	"math/bits"
 	"sync"
+	"time"
 
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -16,13 +18,17 @@ const (
 	// ways is the number of places that a record can have. With 16, a half-full table has lost about 0.1% of its
 	// records.
 	ways = 16
+	// recordProtections is the life of a record, in protection periods. Shuffled epochs of two periods can download a
+	// block four periods apart. Data that takes longer to return probably belongs to a new job.
+	recordProtections = 4
 )
 
 // A History remembers the downloads of blocks that their owner has refused or evicted. It is a set-associative table
 // of a fixed size, in which a new record replaces the oldest of its set. It is safe for concurrent use. A nil History
 // remembers nothing. All times are Unix nanoseconds.
 type History struct {
-	size int // in sets
+	size   int           // in sets
+	maxAge time.Duration // of a record's latest round; zero means no limit
 
 	mu   sync.Mutex
 	sets [][ways]record // allocated at first use
@@ -60,9 +66,16 @@ type Past struct {
 	BeforeLast int64 // when the round before last began (see record); 0 if the block was in only one round
 }
 
-// NewHistory returns a History that takes at most the given memory, or a few hundred bytes if that is more.
-func NewHistory(memoryBytes int64) *History {
-	return &History{size: int(max(1, memoryBytes/RecordBytes/ways))}
+// NewHistory returns a History that takes at most the given memory, or a few hundred bytes if that is more. It
+// forgets a block after four times protectFor, which is as for [Expiry].
+func NewHistory(memoryBytes int64, protectFor time.Duration) *History {
+	maxAge := recordProtections * min(protectFor, math.MaxInt64/recordProtections)
+	return &History{size: int(max(1, memoryBytes/RecordBytes/ways)), maxAge: maxAge}
+}
+
+// isCurrent reports whether r exists, and still counts at the given time.
+func (h *History) isCurrent(r *record, now int64) bool {
+	return r != nil && r.rounds[0] >= Expiry(time.Unix(0, now), h.maxAge)
 }
 
 func bitOf(block uint32) uint32 { return 1 << (block % recordBlocks) }
@@ -89,15 +102,15 @@ func (h *History) find(id chunk.ObjectID, block uint32) *record {
 	return nil
 }
 
-// ensure returns the record of a block. If that has no blocks yet, its first round starts at the given time. h.mu must
-// be held.
+// ensure returns the record of a block. If that has no blocks yet or is too old, its first round starts at the given
+// time. h.mu must be held.
 func (h *History) ensure(id chunk.ObjectID, block uint32, at int64) *record {
 	if h.sets == nil {
 		h.sets = make([][ways]record, h.size)
 	}
 	set, tag := h.locate(id, block)
 	r := h.find(id, block)
-	if r != nil && r.once != 0 {
+	if h.isCurrent(r, at) && r.once != 0 {
 		return r
 	}
 	if r == nil {
@@ -113,7 +126,7 @@ func (h *History) ensure(id chunk.ObjectID, block uint32, at int64) *record {
 }
 
 // Recall returns the past of a block. Call it before the block's latest download is recorded.
-func (h *History) Recall(id chunk.ObjectID, block uint32) Past {
+func (h *History) Recall(id chunk.ObjectID, block uint32, now int64) Past {
 	if h == nil {
 		return Past{}
 	}
@@ -122,7 +135,7 @@ func (h *History) Recall(id chunk.ObjectID, block uint32) Past {
 	r := h.find(id, block)
 	bit := bitOf(block)
 	switch {
-	case r == nil || r.once&bit == 0:
+	case !h.isCurrent(r, now) || r.once&bit == 0:
 		return Past{}
 	case r.twice&bit == 0:
 		return Past{Known: true}
@@ -132,14 +145,14 @@ func (h *History) Recall(id chunk.ObjectID, block uint32) Past {
 	return Past{Known: true, BeforeLast: r.rounds[2]}
 }
 
-// Knows reports whether any block of an object has been added, even if it was forgotten later.
-func (h *History) Knows(id chunk.ObjectID) bool {
+// Knows reports whether any block of an object has been added recently, even if it has been cached since.
+func (h *History) Knows(id chunk.ObjectID, now int64) bool {
 	if h == nil {
 		return false
 	}
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.find(id, 0) != nil
+	return h.isCurrent(h.find(id, 0), now)
 }
 
 // Add records the download of a block that was refused, or the last read of a block that was evicted.

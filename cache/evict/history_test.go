@@ -28,7 +28,7 @@ func randomID(rng *rand.Rand) (id chunk.ObjectID) {
 func TestHistoryOfShuffledEpochs(t *testing.T) {
 	const blocks = 200
 	rng := newRand(t)
-	h, id := NewHistory(1<<20), randomID(rng)
+	h, id := NewHistory(1<<20, 0), randomID(rng)
 	downloads := make(map[int][]int64)
 	cached := make(map[int]bool)
 	for epoch := range 8 {
@@ -38,7 +38,7 @@ func TestHistoryOfShuffledEpochs(t *testing.T) {
 			if len(earlier) >= 2 {
 				earliest, latest = int64(1+(epoch-2)*blocks), earlier[len(earlier)-2]
 			}
-			past := h.Recall(id, uint32(block))
+			past := h.Recall(id, uint32(block), 0)
 			if past.Known != (len(earlier) > 0) || past.BeforeLast < earliest || past.BeforeLast > latest {
 				t.Fatalf("block %d was downloaded at %v, and has the past %+v", block, earlier, past)
 			}
@@ -62,7 +62,7 @@ func TestHistoryCoverage(t *testing.T) {
 		t.Fatalf("a record has %d bytes", size)
 	}
 	rng := newRand(t)
-	h := NewHistory(records * RecordBytes)
+	h := NewHistory(records*RecordBytes, 0)
 	ids := make([]chunk.ObjectID, 4*records)
 	for i := range ids {
 		ids[i] = randomID(rng)
@@ -70,12 +70,12 @@ func TestHistoryCoverage(t *testing.T) {
 	}
 	lost := 0
 	for _, id := range ids[len(ids)-records/2:] {
-		if !h.Knows(id) {
+		if !h.Knows(id, 0) {
 			lost++
 		}
 	}
-	if lost > records/2/300 || h.Knows(ids[0]) {
-		t.Errorf("%d of the newest records are lost; the oldest is known: %t", lost, h.Knows(ids[0]))
+	if lost > records/2/300 || h.Knows(ids[0], 0) {
+		t.Errorf("%d of the newest records are lost; the oldest is known: %t", lost, h.Knows(ids[0], 0))
 	}
 }
 
@@ -88,7 +88,7 @@ func TestRepeatsWithinAnEpochAreNoEpochs(t *testing.T) {
 		epochTime = 100
 	)
 	rng := newRand(t)
-	h := NewHistory(1 << 20)
+	h := NewHistory(1<<20, 0)
 	var selfEvicting, starved int
 	for range chunks {
 		id := randomID(rng)
@@ -101,7 +101,7 @@ func TestRepeatsWithinAnEpochAreNoEpochs(t *testing.T) {
 				blocks = slices.Insert(blocks, first+4, blocks[first])
 			}
 			for i, block := range blocks {
-				past = h.Recall(id, uint32(block))
+				past = h.Recall(id, uint32(block), 0)
 				evictsOwn = evictsOwn || past.BeforeLast > max(0, epoch-1)*epochTime
 				h.Add(id, uint32(block), 1+epoch*epochTime+int64(i))
 			}
@@ -122,7 +122,7 @@ func TestRepeatsWithinAnEpochAreNoEpochs(t *testing.T) {
 // A query of some columns follows a scan of the whole file.
 func TestRepeatsOfAPartOfAChunkCount(t *testing.T) {
 	rng := newRand(t)
-	h := NewHistory(1 << 20)
+	h := NewHistory(1<<20, 0)
 	for count := 1; count <= recordBlocks; count++ {
 		id := randomID(rng)
 		for block := range uint32(recordBlocks) {
@@ -133,10 +133,26 @@ func TestRepeatsOfAPartOfAChunkCount(t *testing.T) {
 			h.Add(id, uint32(block), int64(2+i))
 		}
 		for _, block := range part {
-			if h.Recall(id, uint32(block)).BeforeLast == 0 {
+			if h.Recall(id, uint32(block), 0).BeforeLast == 0 {
 				t.Fatalf("the third query of the blocks %v may evict nothing for block %d", part, block)
 			}
 			h.Forget(id, uint32(block))
 		}
+	}
+}
+
+func TestHistoryForgetsAfterFourProtections(t *testing.T) {
+	const hour = int64(time.Hour)
+	h, id := NewHistory(1<<20, time.Hour), randomID(newRand(t))
+	h.Add(id, 40, hour)
+	h.Add(id, 40, 2*hour)
+	for now, want := range map[int64]Past{6 * hour: {Known: true, BeforeLast: hour}, 6*hour + 1: {}} {
+		if got := h.Recall(id, 40, now); got != want || h.Knows(id, now) != want.Known {
+			t.Errorf("at %v: the past is %+v, want %+v; known: %t", time.Duration(now), got, want, h.Knows(id, now))
+		}
+	}
+	h.Add(id, 40, 7*hour)
+	if got := h.Recall(id, 40, 7*hour); got != (Past{Known: true}) {
+		t.Errorf("the past is %+v, want that of a single download", got)
 	}
 }

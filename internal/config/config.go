@@ -80,7 +80,7 @@ type Config struct {
 	OutageAuthTTL    Duration `name:"outage-auth-ttl" scope:"node" help:"greatest age of an authorization that is accepted while the origin is down (default: off)"`
 	ShareWithTenants bool     `name:"share-with-tenants" scope:"node" help:"share the node's cached data with tenants; every mount then authorizes each file"`
 
-	CachePolicy    string      `name:"cache-policy" scope:"node,mount" group:"Mount" arg:"POLICY" help:"eviction: epoch (keep while mounted), lru or none (no disk cache)"`
+	CachePolicy    string      `name:"cache-policy" scope:"node,mount" group:"Mount" arg:"POLICY" help:"eviction: epoch (keep recently read data), lru or none (no disk cache)"`
 	Quota          Bytes       `name:"quota" scope:"node,mount" help:"cache limit for the dataset in each zone (default: unlimited)"`
 	Prefetch       string      `name:"prefetch" scope:"node,mount" arg:"MODE" help:"how files are read: auto, whole, partial or random"`
 	PrefetchShards int         `name:"prefetch-shards" scope:"node,mount" help:"files into which the prefetch of a reader may continue, or 64 MiB of small files for each; 0 disables it"`

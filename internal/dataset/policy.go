@@ -104,7 +104,8 @@ func (p *Policy) InUse(obj chunk.Object, lastRead time.Time) bool {
 // the block.
 func (p *Policy) Demand(obj chunk.Object, id chunk.ObjectID, a evict.Arrival) evict.Demand {
 	class, _ := p.Classify(obj, id)
-	return evict.NewDemand(class, a, p.expiry(), evict.Past{Known: p.History.Knows(id)})
+	past := evict.Past{Known: p.History.Knows(id, time.Now().UnixNano())}
+	return evict.NewDemand(class, a, p.expiry(), past)
 }
 
 func (p *Policy) isPrimary(obj chunk.Object, id chunk.ObjectID, index uint32) bool {

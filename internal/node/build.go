@@ -121,7 +121,7 @@ func (n *Node) buildDisks() (err error) {
 			return fmt.Errorf("get host name: %w: set --name", err)
 		}
 	}
-	n.downloads = evict.NewHistory(n.shares.HistoryBytes)
+	n.downloads = evict.NewHistory(n.shares.HistoryBytes, time.Duration(n.cfg.ProtectFor))
 	n.disks, err = openDisks(n.cfg, n.arena, n.downloads, n.log)
 	if err != nil {
 		return err
