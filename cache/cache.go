@@ -97,6 +97,9 @@ type Config struct {
 	// HasRoom reports whether n more bytes of an object fit into free space and into its quotas. It
 	// limits [Cache.FetchOwned]. The default is true.
 	HasRoom func(obj chunk.Object, id chunk.ObjectID, n int64) bool
+	// Keeps is like HasRoom, but considers only the cache policy and the quotas. If it holds without HasRoom,
+	// FetchOwned may use the relay reserve. The default is true.
+	Keeps func(obj chunk.Object, id chunk.ObjectID, n int64) bool
 	// MakeRoom, if not nil, evicts unused data to make room for n more bytes of an object. HasRoom may still be false
 	// afterwards.
 	MakeRoom func(ctx context.Context, obj chunk.Object, id chunk.ObjectID, n int64)
@@ -135,6 +138,9 @@ func (c *Config) setDefaults() {
 	}
 	if c.HasRoom == nil {
 		c.HasRoom = func(chunk.Object, chunk.ObjectID, int64) bool { return true }
+	}
+	if c.Keeps == nil {
+		c.Keeps = func(chunk.Object, chunk.ObjectID, int64) bool { return true }
 	}
 	if c.OwnsPart == nil {
 		c.OwnsPart = func(chunk.Object, chunk.ObjectID) bool { return true }

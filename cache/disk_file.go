@@ -18,10 +18,12 @@ const (
 )
 
 // A diskFile adds write-behind and error handling to a TierFile. The methods has, isComplete, admits,
-// refusesWrites and flush accept a nil receiver, which stands for an object without a cache file.
+// refusesWrites, aheadBytes, releaseAhead and flush accept a nil receiver, which stands for an object without a cache
+// file.
 type diskFile struct {
-	obj  *object
-	file TierFile
+	obj   *object
+	file  TierFile
+	ahead aheadHolder // file, or nil
 
 	rejected   atomic.Bool  // the latest write failed
 	capacity   atomic.Int64 // file.Window after the latest write, in blocks
@@ -33,6 +35,7 @@ type diskFile struct {
 
 func newDiskFile(o *object, file TierFile) *diskFile {
 	d := &diskFile{obj: o, file: file}
+	d.ahead, _ = file.(aheadHolder)
 	d.writes = writeQueue{obj: o, write: d.writeRun}
 	d.rejected.Store(o.c.diskRejected.Load())
 	d.capacity.Store(file.Window() / o.c.cfg.Geometry.BlockBytes)
@@ -67,6 +70,21 @@ func (d *diskFile) refusesWrites() bool {
 	}
 	file, canFail := d.file.(fallibleFile)
 	return canFail && file.RefusesWrites()
+}
+
+// aheadBytes returns the size of the blocks that wait for a reader in the relay reserve.
+func (d *diskFile) aheadBytes() int64 {
+	if d == nil || d.ahead == nil {
+		return 0
+	}
+	return d.ahead.AheadBytes()
+}
+
+// releaseAhead ends the wait of those blocks that are in s.
+func (d *diskFile) releaseAhead(s chunk.Span) {
+	if d != nil && d.ahead != nil {
+		d.ahead.ReleaseAhead(s)
+	}
 }
 
 // read fills p from offset off, which is within block. It reports false on a miss.

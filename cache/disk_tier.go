@@ -1,6 +1,7 @@
 package cache
 
 import (
+	"context"
 	"os"
 
 	"github.com/shardwell/shardwell/cache/evict"
@@ -65,6 +66,18 @@ type CapableTierFile interface {
 	TierFile
 	fallibleFile
 	linker
+	aheadHolder
+}
+
+// An aheadHolder is a [TierFile] that can hold a limited amount of unread data on a full disk.
+type aheadHolder interface {
+	// HoldAhead claims space for blocks of one chunk that are about to be fetched, and reports whether it could. It
+	// protects them until ReleaseAhead, or for a limited time. pendingBytes is the size of all blocks on their way.
+	HoldAhead(ctx context.Context, blocks chunk.BlockSet, pendingBytes int64) bool
+	// ReleaseAhead ends that protection for the blocks of s.
+	ReleaseAhead(s chunk.Span)
+	// AheadBytes returns the space that is claimed for the object.
+	AheadBytes() int64
 }
 
 // A fallibleFile is a [TierFile] that knows whether its disk has failed.

@@ -201,6 +201,7 @@ func (f *File) Backing() (*os.File, bool) {
 	if ok {
 		f.passthrough.Store(true)
 		f.obj.releaseUnread(0, math.MaxUint32) // the cache will not see the reads
+		f.obj.disk.releaseAhead(between(0, math.MaxUint32))
 	}
 	return file, ok
 }

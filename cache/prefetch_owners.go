@@ -18,7 +18,8 @@ var _ chunk.OwnerFetcher = (*Cache)(nil)
 
 // FetchAhead asks the owners of the bytes [off, off+n) to download them from the origin into their own caches, using
 // the file's identity. It does not copy data from other owners to this node. An owner skips any data that exceeds the
-// dataset's quota, or that does not fit even after [Config.MakeRoom].
+// dataset's quota, or that does not fit even after [Config.MakeRoom]. Unless priority is [chunk.Bulk], a limited amount
+// of the latter waits for its reader in the owner's relay reserve.
 //
 // FetchAhead returns once all downloads have started, so consecutive calls are served in order. An error means that
 // some owner may have missed a part of the request. FetchAhead may be called after Close. It does nothing after
@@ -113,7 +114,7 @@ func (c *Cache) FetchOwned(ctx context.Context, req chunk.Request) error {
 }
 
 // startAhead waits for its turn in the window of l and then fetches req.Span, which lies within one
-// chunk, in the background. It returns ErrNoSpace instead of fetching what the disk would not keep.
+// chunk, in the background. It returns ErrNoSpace instead of fetching what the disk could not hold.
 func (o *object) startAhead(ctx context.Context, l *lane, req chunk.Request) error {
 	c := o.c
 	missing := o.missing(req.Span)
@@ -121,16 +122,12 @@ func (o *object) startAhead(ctx context.Context, l *lane, req chunk.Request) err
 		return nil
 	}
 	n := int64(missing.Count()) * c.cfg.Geometry.BlockBytes
-	if c.cfg.MakeRoom != nil && o.disk != nil { // before the permit, because a search for victims can be slow
-		fetching := c.aheadBytes.Load()
-		unwritten := o.disk.writes.unwritten.Load() * c.cfg.Geometry.BlockBytes // fetched, but still in need of room
-		c.cfg.MakeRoom(ctx, o.Object, o.id, fetching+unwritten+min(n, o.Size))
-	}
+	inReserve := o.prepareRoom(ctx, req, min(n, o.Size)) // before the permit, because a search for victims can be slow
 	started := make(chan error, 1)
 	fetch := func() error {
 		pending := c.aheadBytes.Add(min(n, o.Size))
 		defer c.aheadBytes.Add(-min(n, o.Size))
-		if o.disk == nil || !c.cfg.HasRoom(o.Object, o.id, pending) {
+		if o.disk == nil || (!inReserve && !c.cfg.HasRoom(o.Object, o.id, pending)) {
 			return ErrNoSpace
 		}
 		// The cost counts in advance, because the reply to a hint does not wait for the data.
@@ -141,13 +138,18 @@ func (o *object) startAhead(ctx context.Context, l *lane, req chunk.Request) err
 		req.Cost = nil
 		req.Requests = nil
 		started <- nil
-		_ = o.fetchAll(c.ctx, req, missing) // a reader that needs the blocks gets its own error
+		if o.fetchAll(c.ctx, req, missing) != nil { // a reader that needs the blocks gets its own error
+			o.disk.releaseAhead(req.Span)
+		}
 		return nil
 	}
 	// Many nodes send the same hint. Only the blocks that are not on their way take space in the window.
 	blocks := int(c.cfg.Geometry.Blocks(o.unrequestedBytes(req.Span)))
 	spawned := o.spawn(func() {
 		if err := c.sched.withPermit(ctx, l, req.Priority, blocks, fetch); err != nil {
+			if inReserve {
+				o.disk.releaseAhead(req.Span)
+			}
 			started <- err
 		}
 	})
@@ -157,14 +159,41 @@ func (o *object) startAhead(ctx context.Context, l *lane, req chunk.Request) err
 	return <-started
 }
 
-// unrequestedBytes returns the size of the blocks of span, within one chunk, that are neither here nor on their way.
-func (o *object) unrequestedBytes(span chunk.Span) (n int64) {
+// prepareRoom evicts unused data for n more bytes of req.Span. If they still cannot be kept, it claims space for them
+// in the relay reserve, and reports whether it did. A bulk download gets none, because nobody is about to read it.
+func (o *object) prepareRoom(ctx context.Context, req chunk.Request, n int64) (inReserve bool) {
+	c := o.c
+	if o.disk == nil {
+		return false
+	}
+	unwritten := o.disk.writes.unwritten.Load() * c.cfg.Geometry.BlockBytes // fetched, but still in need of room
+	pending := c.aheadBytes.Load() + unwritten + n
+	mayUseReserve := req.Priority != chunk.Bulk && o.disk.ahead != nil
+	waiting := o.disk.aheadBytes()
+	searchHasFailed := mayUseReserve && waiting > 0
+	if c.cfg.MakeRoom != nil && !searchHasFailed {
+		c.cfg.MakeRoom(ctx, o.Object, o.id, pending)
+	}
+	if !mayUseReserve || c.cfg.HasRoom(o.Object, o.id, pending) || !c.cfg.Keeps(o.Object, o.id, max(pending, waiting+n)) {
+		return false
+	}
+	return o.disk.ahead.HoldAhead(ctx, o.unrequested(req.Span), pending)
+}
+
+// unrequested returns the blocks of span, within one chunk, that are neither here nor on their way.
+func (o *object) unrequested(span chunk.Span) chunk.BlockSet {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	blocks := o.missing(span)
 	if fl := o.flights[blocks.Base()]; fl != nil {
 		blocks = fl.uncovered(blocks, localLevel)
 	}
+	return blocks
+}
+
+// unrequestedBytes returns the size of those blocks.
+func (o *object) unrequestedBytes(span chunk.Span) (n int64) {
+	blocks := o.unrequested(span)
 	for b := range blocks.All() {
 		n += int64(o.c.cfg.Geometry.BlockLen(o.Size, b))
 	}

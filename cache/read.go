@@ -124,6 +124,7 @@ func (f *File) finishRead(span chunk.Span, off int64, n int) {
 	}
 	o.position.Store(int64(end))
 	o.releaseUnread(span.First, end)
+	o.disk.releaseAhead(span)
 	keep := uint32(reorderBlocks)
 	if !f.once.Load() {
 		keep = max(keep, uint32(o.c.pages.fixed/16)) // the disk has omitted the blocks, and a slower peer may want them

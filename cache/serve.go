@@ -27,6 +27,9 @@ func (c *Cache) ServeBlocks(ctx context.Context, req chunk.Request, send func(ch
 			o.markRead()
 		}
 		err = o.serve(ctx, req, send)
+		if err == nil {
+			o.disk.releaseAhead(req.Span)
+		}
 	}
 	if err != nil {
 		return fmt.Errorf("serve %s: %w", req.Object.URI(), err)

@@ -2,6 +2,8 @@ package e2e_test
 
 import (
 	"bytes"
+	"encoding/binary"
+	"errors"
 	"flag"
 	"fmt"
 	"maps"
@@ -13,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/e2e/cluster"
@@ -419,4 +422,84 @@ func TestFullCacheBesideANodeWithoutOrigin(t *testing.T) {
 	})
 	must(t, readAll(dirs, "d/", files))
 	f.want("an epoch on every node", f.copiesOf(files), 1.05)
+}
+
+// A slicedModel has shards of equal tensors, of which each rank reads an equal part.
+type slicedModel struct {
+	shards, tensors, tensorBytes, ranks int
+}
+
+const modelHeaderBytes = 4096
+
+func (m slicedModel) name(shard int) string {
+	return fmt.Sprintf("model-%05d-of-%05d.safetensors", shard+1, m.shards)
+}
+
+// put stores the model below prefix, and returns the content of each shard.
+func (m slicedModel) put(store *origin.Memory, prefix string) []byte {
+	data := dataset.Random{Seed: seed, Size: int64(modelHeaderBytes + m.tensors*m.tensorBytes)}.Bytes()
+	var entries []string
+	for i := range m.tensors {
+		const entry = `"layers.%d.weight":{"dtype":"U8","shape":[%d,1024],"data_offsets":[%d,%d]}`
+		entries = append(entries, fmt.Sprintf(entry, i, m.tensorBytes/1024, i*m.tensorBytes, (i+1)*m.tensorBytes))
+	}
+	binary.LittleEndian.PutUint64(data, modelHeaderBytes-8)
+	copy(data[8:], fmt.Sprintf("%-*s", modelHeaderBytes-8, "{"+strings.Join(entries, ",")+"}"))
+	store.PutReader(prefix+"config.json", strings.NewReader("{}"), 2, "01")
+	for shard := range m.shards {
+		store.PutReader(prefix+m.name(shard), bytes.NewReader(data), int64(len(data)), "02")
+	}
+	return data
+}
+
+// load reads and verifies the slices of one rank.
+func (m slicedModel) load(dir string, rank int, want []byte) error {
+	_, err := os.ReadFile(filepath.Join(dir, "config.json"))
+	got := make([]byte, m.tensorBytes/m.ranks)
+	for shard := 0; shard < m.shards && err == nil; shard++ {
+		var file *os.File
+		file, err = os.Open(filepath.Join(dir, m.name(shard)))
+		if err != nil {
+			return err
+		}
+		_, err = file.Read(got[:modelHeaderBytes])
+		for i := 0; i < m.tensors && err == nil; i++ {
+			off := modelHeaderBytes + i*m.tensorBytes + rank*len(got)
+			_, err = file.ReadAt(got, int64(off))
+			if err == nil && !bytes.Equal(got, want[off:][:len(got)]) {
+				err = fmt.Errorf("%s has wrong bytes at %d", file.Name(), off)
+			}
+		}
+		err = errors.Join(err, file.Close())
+	}
+	return err
+}
+
+func TestFullCacheLoadsSlicesLikeAnEmptyOne(t *testing.T) {
+	m := slicedModel{shards: 4, tensors: 16, tensorBytes: 2 << 20, ranks: 4}
+	f := startFullCache(t, shape{nodes: 2, cacheBytes: 272 << 20, fileBytes: 2 << 20}, origin.NewMemory(), "--relay-reserve", "132Mi")
+	fresh, data := f.dataset("fresh/", 0.7), m.put(f.store, "first/")
+	m.put(f.store, "second/")
+	f.mount()
+	load := func(prefix string) (requests, bytes float64) {
+		f.c.Origin.SetProfile(origin.Profile{FirstByte: 30 * time.Millisecond})
+		defer f.c.Origin.SetProfile(origin.Profile{})
+		f.c.Origin.Reset()
+		start := time.Now()
+		var ranks errgroup.Group
+		for rank := range m.ranks {
+			ranks.Go(func() error { return m.load(filepath.Join(f.dirs[f.c.Nodes[rank/2]], prefix), rank, data) })
+		}
+		must(t, ranks.Wait())
+		gets := f.c.Origin.Requests().Of(origin.OpGet).WithoutHedges()
+		t.Logf("%s: %v in %v", prefix, gets, time.Since(start))
+		return float64(len(gets)), float64(gets.Bytes())
+	}
+	onEmpty, _ := load("first/")
+	f.epoch(fresh)
+	onFull, bytes := load("second/")
+	f.want("the model", bytes/float64(m.shards*len(data)), 1.05)
+	if onFull > 1.3*onEmpty {
+		t.Errorf("%v requests on full caches, and %v on empty ones", onFull, onEmpty)
+	}
 }

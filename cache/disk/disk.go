@@ -165,6 +165,7 @@ type Dir struct {
 
 	store     storage
 	files     fileTable
+	ahead     aheadSet
 	reclaimer reclaimer
 	toVerify  chan chunk.ObjectID // objects that lack only verification for passthrough
 	damage    damageHistory
@@ -337,6 +338,7 @@ func (d *Dir) take(id chunk.ObjectID) (*File, error) {
 // must have returned. If objects are still in use, Close unlocks the directory all the same and
 // returns an error.
 func (d *Dir) Close() error {
+	d.ahead.expire(time.Now().Add(aheadTTL))
 	d.files.mu.Lock()
 	if d.files.closed {
 		d.files.mu.Unlock()
@@ -463,6 +465,7 @@ func (d *Dir) Run(ctx context.Context) {
 			d.saveTotals()
 			d.saveUsesIfDue()
 			d.probePassthrough()
+			d.ahead.expire(time.Now())
 			d.files.closeIdleSince(time.Now().Add(-idleTimeout))
 		}
 	}

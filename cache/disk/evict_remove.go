@@ -82,7 +82,10 @@ func (r *reclaimer) remember(id chunk.ObjectID, lastRead int64) {
 const maxDrops = 64 << 10
 
 // Drop schedules an object for removal once it is unreferenced.
-func (d *Dir) Drop(id chunk.ObjectID) { d.reclaimer.dropLater(id) }
+func (d *Dir) Drop(id chunk.ObjectID) {
+	d.ahead.drop(id)
+	d.reclaimer.dropLater(id)
+}
 
 func (r *reclaimer) dropLater(id chunk.ObjectID) {
 	r.mu.Lock()

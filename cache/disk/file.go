@@ -36,7 +36,8 @@ type File struct {
 	known  bool        // obj is set
 	owned  atomic.Bool // argument to Acquire; used if there is no [Policy]
 
-	window relayWindow
+	window      relayWindow
+	aheadBlocks atomic.Int64 // in Dir.ahead; written under its lock
 
 	obj    chunk.Object              // immutable after load
 	stored atomic.Pointer[blockFile] // nil if the object has no files

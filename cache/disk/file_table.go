@@ -26,6 +26,20 @@ func (t *fileTable) inUse(id chunk.ObjectID) bool {
 	return f != nil && f.refs > 0
 }
 
+// reference adds a reference to an object that already has one.
+func (t *fileTable) reference(f *File) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	f.refs++
+}
+
+// references returns the number of references to an object.
+func (t *fileTable) references(f *File) int {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return f.refs
+}
+
 // referenceInUse adds a reference to each object that has one. The caller must release them.
 func (t *fileTable) referenceInUse() []*File {
 	t.mu.Lock()

@@ -210,7 +210,7 @@ func (b *blockFile) write(run []chunk.Block, copied bool, writeData dataWriter) 
 			b.f.d.health.stored.Store(true)
 		}
 		for _, block := range run[:n] {
-			if copied {
+			if copied && !b.f.d.ahead.holds(b.f, block.Index) {
 				b.f.window.arrived(block.Index)
 			}
 			b.f.d.stats.StoredBlocks.Add(1)

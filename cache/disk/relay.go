@@ -85,6 +85,16 @@ func (d *Dir) copiesIn(b *blockFile, owns func(block uint32) bool) (n uint32) {
 	return n
 }
 
+// isCopy reports whether a block is present, and is unowned or overflow. b may be nil.
+func (b *blockFile) isCopy(block uint32) bool {
+	if !b.has(block) {
+		return false
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.overflow[block] || !b.f.owns(block)
+}
+
 // recount updates the number of copies after an ownership change.
 func (b *blockFile) recount() {
 	f := b.f
@@ -233,14 +243,17 @@ const (
 
 // slideUntil repeats try, evicting the object's oldest copies in between, and reports whether it succeeded. Concurrent
 // callers wait rather than fail, because an owner must refetch any block it drops.
-func (f *File) slideUntil(try func() bool) bool {
+func (f *File) slideUntil(try func() bool) bool { return f.slideUpTo(slideTries, try) }
+
+// slideUpTo is slideUntil with a limit on the number of evictions.
+func (f *File) slideUpTo(tries int, try func() bool) bool {
 	f.window.sliding.Lock()
 	defer f.window.sliding.Unlock()
-	for range slideTries {
+	for range tries {
 		if try() {
 			return true
 		}
-		if !f.slide() {
+		if !f.d.ahead.evictRead() && !f.slide() {
 			return false
 		}
 	}
@@ -262,8 +275,14 @@ func (f *File) slide() bool {
 	if !large || f.discarded.Load() {
 		return false
 	}
-	oldest := f.window.oldest()
 	f.window.slid.Store(true)
+	return b.punchOldest()
+}
+
+// punchOldest evicts the next batch of the window, and reports whether that freed any blocks.
+func (b *blockFile) punchOldest() bool {
+	f := b.f
+	oldest := slices.DeleteFunc(f.window.oldest(), func(block uint32) bool { return !b.isCopy(block) })
 	removed := b.punch(oldest)
 	if held := slices.DeleteFunc(oldest, func(block uint32) bool { return !b.has(block) }); len(held) > 0 {
 		f.window.mu.Lock()
@@ -278,7 +297,7 @@ func (f *File) slide() bool {
 func (f *File) Slides() bool { return f.window.slid.Load() }
 
 // Window returns how many more bytes of the object the directory can hold at once without evicting
-// owned data.
+// owned data or the blocks of [File.HoldAhead].
 func (f *File) Window() int64 {
 	var here usage
 	if b := f.stored.Load(); b != nil {
@@ -287,10 +306,11 @@ func (f *File) Window() int64 {
 		b.mu.Unlock()
 	}
 	if f.Slides() {
-		return here.copies.Bytes
+		return max(0, here.copies.Bytes-f.AheadBytes())
 	}
 	l := f.d.space.read()
-	return max(0, l.capacity.Bytes-l.cached.owned().Bytes-l.lent.copies.Bytes)
+	aheadBytes := f.d.ahead.blocks.Load() * f.d.cfg.Geometry.BlockBytes
+	return max(0, l.capacity.Bytes-l.cached.owned().Bytes-l.lent.copies.Bytes-aheadBytes)
 }
 
 // punch removes unreferenced blocks, deallocates them and returns their number. A concurrent read
