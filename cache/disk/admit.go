@@ -94,8 +94,8 @@ func (f *File) nextBatch(run []chunk.Block) ([]chunk.Block, evict.Past) {
 func (f *File) storeOwned(batch []chunk.Block, a admission, writeData dataWriter) error {
 	d := f.d
 	err := f.putBatch(batch, a.class, false, a.reserve, writeData)
-	// A part may fit, and the relay reserve holds the rest for its readers. A move has none.
-	if err != nil && (a.arrival.Cause != evict.Move || !a.lackedRoom) {
+	// A part may fit, and the relay reserve holds the rest for its readers. A move or a reload has none.
+	if err != nil && (!a.arrival.Cause.IsBackground() || !a.lackedRoom) {
 		err = f.PutRun(batch)
 	}
 	if err == nil && !a.lackedRoom && !a.past.Known {
@@ -249,6 +249,19 @@ func (d *Dir) MakeRoom(ctx context.Context, demand evict.Demand, n Amount) bool 
 		l := d.space.read()
 		return l.admit(req.wanted) == nil && l.fitsOwned(req.wanted)
 	})
+}
+
+// HasVictims searches for owned data that the demand may evict, and reports whether it found any. It evicts nothing. In
+// a large directory, it examines only a sample.
+func (d *Dir) HasVictims(ctx context.Context, demand evict.Demand) bool {
+	r := &d.reclaimer
+	select {
+	case <-ctx.Done():
+		return false
+	case r.turn <- struct{}{}:
+	}
+	defer func() { <-r.turn }()
+	return len(r.search(ctx, &r.owned, request{Demand: demand, exact: true})) > 0
 }
 
 // MayMakeRoom reports whether the directory probably has data that the demand may evict. It does not search.

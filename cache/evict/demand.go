@@ -16,12 +16,20 @@ type Cause uint8
 
 // The causes.
 const (
-	Read         Cause = iota // a program reads it, or is about to
-	Save                      // a program has written it
-	WarmUp                    // a user has asked for it
-	ForcedWarmUp              // likewise, and it may replace any mounted data
-	Move                      // another node hands it over
+	Read          Cause = iota // a program reads it, or is about to
+	Save                       // a program has written it
+	WarmUp                     // a user has asked for it
+	ForcedWarmUp               // likewise, and it may replace any mounted data
+	Move                       // another node hands it over
+	Reload                     // it is pinned, and has been lost
+	PartialReload              // likewise, but the pins no longer fit, so it replaces only unused data
 )
+
+// IsReload reports whether c is [Reload] or [PartialReload].
+func (c Cause) IsReload() bool { return c == Reload || c == PartialReload }
+
+// IsBackground reports whether no program or user waits for the data. It is then useless unless it is kept.
+func (c Cause) IsBackground() bool { return c == Move || c.IsReload() }
 
 // An Arrival describes data that needs room. The zero value is a read.
 type Arrival struct {
@@ -62,6 +70,9 @@ func NewDemand(class Class, a Arrival, expiry int64, past Past) Demand {
 	switch {
 	case class < Idle:
 		return Demand{UpTo: Copy} // owned data may be the zone's only copy
+	case a.Cause == PartialReload, a.Cause == Reload && class != Pinned:
+		d.UpTo = Idle
+		return d
 	case class == Pinned:
 		d.UpTo = Reserved
 		return d

@@ -48,6 +48,9 @@ func TestOrderOfVictims(t *testing.T) {
 		{class: Protected, arrival: Arrival{Move, 7}, want: "copy idle"},
 		{class: Idle, arrival: Arrival{Move, 3}, want: "copy"},
 		{class: Pinned, arrival: Arrival{Move, 3}, want: "copy expired idle lru paused repeat busy oldSave newSave reserved"},
+		{class: Pinned, arrival: Arrival{Cause: Reload}, want: "copy expired idle lru paused repeat busy oldSave newSave reserved"},
+		{class: Pinned, arrival: Arrival{Cause: PartialReload}, want: "copy expired idle"},
+		{class: Protected, arrival: Arrival{Cause: Reload}, want: "copy expired idle"},
 	} {
 		var got []string
 		for _, c := range NewDemand(tt.class, tt.arrival, expiry, tt.past).Plan(candidates, Situation{ExcessSaveBytes: tt.excess}) {

@@ -96,6 +96,19 @@ func (r *Registry) checkZone(zone Zones, pins []Rule, capacityBytes int64) error
 	return nil
 }
 
+// SharedPinBytes returns the capacity that the pins take in a zone. It leaves out those with a copy on every member,
+// whose total changes with the number of members.
+func (r *Registry) SharedPinBytes(zone string) int64 {
+	var shared []Rule
+	for _, p := range r.Pins() {
+		isFullCopy := func(rule Rule) bool { return rule.Replicas == EveryMember && rule.replicates(p.Dataset, zone) }
+		if p.Zones.Contains(zone) && !slices.ContainsFunc(r.view.Load().replications, isFullCopy) {
+			shared = append(shared, p.Rule)
+		}
+	}
+	return reservedBytes(shared)
+}
+
 // reservedBytes sorts pins and returns the capacity that they take. A pin shares data with the pins nested in its
 // dataset, even those of other snapshots. It therefore counts its own size or their total, whichever is larger.
 func reservedBytes(pins []Rule) (total int64) {

@@ -71,7 +71,7 @@ func (p *Policy) StandsIn(obj chunk.Object, id chunk.ObjectID, block uint32) boo
 
 // IsAssigned reports whether this node is the owner or a replica holder of a chunk.
 func (p *Policy) IsAssigned(obj chunk.Object, id chunk.ObjectID, index uint32) bool {
-	return p.isPrimary(obj, id, index) || p.hasFullCopy(obj) ||
+	return p.isPrimary(obj, id, index) || p.HasFullCopy(p.Self, p.Layout.Zone, obj) ||
 		slices.Contains(p.ReplicaHolders(obj, id, index), p.Self)
 }
 
@@ -113,13 +113,14 @@ func (p *Policy) isPrimary(obj chunk.Object, id chunk.ObjectID, index uint32) bo
 	return owner != nil && owner.ID == p.Self
 }
 
-func (p *Policy) hasFullCopy(obj chunk.Object) bool {
+// HasFullCopy reports whether a rule asks the given member of a zone to keep all of obj.
+func (p *Policy) HasFullCopy(member, zone string, obj chunk.Object) bool {
 	for _, rule := range p.Registry.view.Load().replications {
-		if rule.Replicas != EveryMember || !rule.Dataset.MayCover(obj) || !rule.Zones.Contains(p.Layout.Zone) {
+		if rule.Replicas != EveryMember || !rule.Dataset.MayCover(obj) || !rule.Zones.Contains(zone) {
 			continue
 		}
 		for id := range strings.SplitSeq(rule.Members, ",") {
-			if id == "" || id == p.Self {
+			if id == "" || id == member {
 				return true
 			}
 		}

@@ -21,6 +21,7 @@ const (
 // A Room is the space that is available for a warm-up in one cache directory, or in memory on a node without disks.
 type Room struct {
 	Free      disk.Amount // including idle and expired data, and that of LRU mounts
+	Spare     disk.Amount // the part of Free that the warm-up's datasets do not hold yet
 	Mounted   disk.Amount // further space that a forced warm-up can take
 	Occupants []Occupant  // of the space that is not free; at most maxOccupants, largest first
 
@@ -101,6 +102,7 @@ type occupancy struct {
 	datasets []evict.Dataset
 
 	total, mounted disk.Amount
+	selected       disk.Amount // held by the datasets, and not part of total
 	dirs           *UsageCounter
 }
 
@@ -127,11 +129,14 @@ func (c *occupancy) scan(ctx context.Context, d *disk.Dir) Room {
 // add counts one object. It never fails.
 func (c *occupancy) add(o storedObject) error {
 	policy := c.store.Policy
+	if slices.ContainsFunc(c.datasets, func(ds evict.Dataset) bool { return ds.MayCover(o.Object) }) {
+		c.selected = c.selected.Plus(c.empty.Footprint(policy.Layout.Geometry, o.Object, o.bytes))
+		return nil
+	}
 	class, _ := policy.Classify(o.Object, o.id)
 	isProtected := class >= evict.Protected && evict.InUse(class, o.lastUse, policy.expiry())
 	isHeldOpen := class >= evict.Recent && o.isOpen
-	isSelected := func(ds evict.Dataset) bool { return ds.MayCover(o.Object) }
-	if !(isProtected || isHeldOpen) || slices.ContainsFunc(c.datasets, isSelected) {
+	if !isProtected && !isHeldOpen {
 		return nil
 	}
 	bytes := c.store.bytesWhere(o, func(index uint32) bool {
@@ -155,6 +160,7 @@ func (c *occupancy) result(factor float64) Room {
 	scale := func(n int64) int64 { return int64(float64(n) * factor) }
 	room := c.empty
 	room.Free = room.Free.Minus(disk.Amount{Bytes: scale(c.total.Bytes), Inodes: scale(c.total.Inodes)})
+	room.Spare = room.Free.Minus(disk.Amount{Bytes: scale(c.selected.Bytes), Inodes: scale(c.selected.Inodes)})
 	room.Mounted = disk.Amount{Bytes: scale(c.mounted.Bytes), Inodes: scale(c.mounted.Inodes)}
 	dirs := c.dirs.Usage()
 	slices.SortFunc(dirs, func(a, b DirUsage) int {

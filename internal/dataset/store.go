@@ -76,6 +76,15 @@ func (s *Store) HasUnused(obj chunk.Object, id chunk.ObjectID) bool {
 	return ok && s.Disks.DirFor(id).MayMakeRoom(demand)
 }
 
+// HasVictims reports whether the cache has owned data that obj may replace. It searches the directory of obj.
+func (s *Store) HasVictims(ctx context.Context, obj chunk.Object, a evict.Arrival) bool {
+	demand := s.Policy.Demand(obj, obj.ID(), a)
+	if s.diskless() {
+		return s.Cache.CanEvictFromMemory(demand)
+	}
+	return s.Disks.DirFor(obj.ID()).HasVictims(ctx, demand)
+}
+
 func (s *Store) demandForUnused(obj chunk.Object, id chunk.ObjectID, n int64) (_ evict.Demand, ok bool) {
 	demand := s.Policy.Demand(obj, id, evict.Arrival{})
 	isWanted := demand.UpTo > evict.Idle
@@ -135,7 +144,7 @@ func (s *Store) Fetch(
 	store := func() error { return f.EnsureCached(ctx, index, chunk.Bulk) }
 	if s.diskless() {
 		hasRoom := s.Cache.HasMemorySpace() || s.Cache.CanEvictFromMemory(s.Policy.Demand(obj, obj.ID(), a))
-		if !hasRoom && a.Cause == evict.Move {
+		if !hasRoom && a.Cause.IsBackground() {
 			return cache.ErrNoSpace
 		}
 		return store()
@@ -167,7 +176,7 @@ func (s *Store) AwaitDisk(ctx context.Context, obj chunk.Object) bool {
 }
 
 // storeWithRoom calls store for a chunk. It first waits for eviction to make room, however long the search for victims
-// takes.
+// takes. A reload first downloads the chunk, because the origin may deny it or no longer have it.
 func (s *Store) storeWithRoom(
 	ctx context.Context, d *disk.Dir, obj chunk.Object, index uint32, a evict.Arrival, store func() error,
 ) error {
@@ -182,11 +191,18 @@ func (s *Store) storeWithRoom(
 	if !s.Policy.Keeps(obj, id, size) { // room would not help
 		return store()
 	}
+	if a.Cause.IsReload() {
+		err := store() // each block evicts what it needs, unless that takes long
+		lacksRoom := errors.Is(err, cache.ErrNoSpace) || (err == nil && !f.Retains(layout.ChunkSpan(obj.Size, index)))
+		if !lacksRoom {
+			return err
+		}
+	}
 	for attempt := 1; ; attempt++ {
 		// An object's overflow leaves the relay reserve all at once.
 		need := d.Allocation().Footprint(layout.Geometry, obj, min(obj.Size, size+f.OverflowBytes()))
 		hadRoom := d.MakeRoom(ctx, s.Policy.Demand(obj, id, a), need)
-		if !hadRoom && a.Cause == evict.Move && !d.HasRoom(need) {
+		if !hadRoom && a.Cause.IsBackground() && !d.HasRoom(need) {
 			return cmp.Or(ctx.Err(), cache.ErrNoSpace)
 		}
 		err := store()

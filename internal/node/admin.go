@@ -120,6 +120,7 @@ func (n *Node) forDoctor() doctor.Node {
 		Origins:  n.origins,
 		Mounts:   n.mounts.All(),
 		Pins:     n.policy.Registry.Pins(),
+		PinGap:   n.restorer.Gap(),
 	}
 }
 

@@ -295,6 +295,7 @@ func (n *Node) buildCache() (err error) {
 		MakeRoom: func(ctx context.Context, obj chunk.Object, id chunk.ObjectID, bytes int64) {
 			n.store.EvictUnused(ctx, obj, id, bytes)
 		},
+		Keeps:             n.policy.Keeps,
 		MayMakeRoom:       func(obj chunk.Object, id chunk.ObjectID) bool { return n.store.HasUnused(obj, id) },
 		ProtectFor:        time.Duration(n.cfg.ProtectFor),
 		History:           n.downloads,
@@ -343,7 +344,8 @@ func (n *Node) buildLoaders() error {
 		Logger:         n.log,
 	})
 	n.restorer = &pinstore.Restorer{
-		Manifests: n.manifests, Cache: n.store, Pull: n.pull, StartDelay: time.Duration(n.cfg.RestartGrace),
+		Manifests: n.manifests, Cache: n.store, Pull: n.pull, Members: n.cluster.Group.Members,
+		StartDelay: time.Duration(n.cfg.RestartGrace),
 	}
 	n.warm = warm.New(warm.Config{
 		Endpoint:     n.rpc,

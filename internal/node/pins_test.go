@@ -3,9 +3,12 @@ package node
 import (
 	"errors"
 	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -13,8 +16,14 @@ import (
 
 	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/cache/disk"
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/pull"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/internal/observe/doctor"
+	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/objstore/s3/s3test"
 )
 
 func pinOf(source string) *warm.Target {
@@ -68,4 +77,149 @@ func TestLostPinnedDataIsLoadedAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	until(t, "the node has both shares", func() bool { return n.bytesOnDisk(t, anyObject) == sizeOf(files) })
+}
+
+func below(prefix string) func(disk.Entry) bool {
+	return func(e disk.Entry) bool { return strings.HasPrefix(e.Object.Key, prefix) }
+}
+
+// claim protects a prefix as a mount does, until the test ends.
+func (r *running) claim(t *testing.T, rule dataset.Rule, prefix string) {
+	rule.Dataset = evict.Dataset{Origin: r.cfg.Endpoint, Bucket: "data", Prefix: prefix}
+	t.Cleanup(r.policy.Registry.Claim(t.Context(), rule))
+}
+
+// readMounted adds files of 512 KiB below m/, protects them and reads them.
+func (r *running) readMounted(t *testing.T, o *s3test.Server, count int) {
+	files := make(map[string][]byte)
+	for key, data := range shards(count, 512<<10) {
+		files["m/"+key] = data
+		put(t, o, "m/"+key, data)
+	}
+	r.claim(t, dataset.Rule{}, "m/")
+	r.getAll(t, files)
+	until(t, "the files are written", func() bool { return r.cache.Stats().OpenObjects.Load() == 0 })
+}
+
+func (r *running) awaitGap(t *testing.T, want pull.Reason) {
+	t.Helper()
+	until(t, "a reload ends with "+string(want), func() bool {
+		gap := r.restorer.Gap()
+		return gap != nil && gap.Reason == want
+	})
+}
+
+func (r *running) awaitPin(t *testing.T, source string) {
+	t.Helper()
+	until(t, "the reload has ended", func() bool { return r.restorer.Gap() == nil })
+	until(t, "the pin is complete", func() bool {
+		return len(r.apply(t, warm.Check, &warm.Target{Sources: []string{source}}).MissingCounts) == 0
+	})
+}
+
+func TestPinsThatNoLongerFitSpareDataInUse(t *testing.T) {
+	shorttest.Skip(t)
+	t.Parallel()
+	o := newOrigin(t, shards(200, 128<<10))
+	for key, data := range shards(32, 128<<10) {
+		put(t, o, "idle/"+key, data)
+	}
+	nodes := startCluster(t, o.URL(), 2, func(i int, cfg *config.Config) {
+		withSmallCache(i, cfg)
+		cfg.RestartGrace = config.Duration(time.Second)
+	})
+	n := nodes[0]
+	n.warmUp(t, pinOf("s3://data/d/"), warm.PhaseCached)
+	n.warmUp(t, &warm.Target{Sources: []string{"s3://data/idle/"}}, warm.PhaseCached)
+	until(t, "the data is unused", func() bool { return n.classOf("idle/") == evict.Idle })
+	n.readMounted(t, o, 12)
+	isMounted := func(e disk.Entry) bool { return below("m/")(e) && n.policy.Owns(e.Object, e.ID, 0) && e.Owned }
+	mounted := n.bytesOnDisk(t, isMounted)
+	if err := nodes[1].stop(); err != nil {
+		t.Fatal(err)
+	}
+	n.awaitGap(t, pull.NoSpace)
+	until(t, "the pin has replaced the unused data", func() bool { return n.bytesOnDisk(t, below("idle/")) == 0 })
+	if now := n.bytesOnDisk(t, isMounted); now < mounted {
+		t.Errorf("%d of %d mounted bytes remain", now, mounted)
+	}
+	diagnosis, err := doctor.Diagnose(t.Context(), n.forDoctor(), doctor.Request{})
+	if !strings.Contains(diagnosis.String(), "the pins no longer fit") {
+		t.Errorf("doctor says %v, %v", diagnosis, err)
+	}
+
+	cfg := testConfig(t, o.URL())
+	withSmallCache(2, &cfg)
+	cfg.RestartGrace = n.cfg.RestartGrace
+	cfg.Join = []string{n.cluster.Group.Addr().String()}
+	awaitMembers(t, n, start(t, cfg))
+	n.awaitPin(t, "s3://data/d/")
+}
+
+func TestFailedReloadEvictsNothing(t *testing.T) {
+	shorttest.Skip(t)
+	t.Parallel()
+	for code, status := range map[string]int{"NoSuchKey": 404, "ExpiredToken": 400, "AccessDenied": 403} {
+		t.Run(code, func(t *testing.T) {
+			t.Parallel()
+			o := newOrigin(t, shards(16, 512<<10))
+			var fails atomic.Bool
+			proxy := proxyTo(t, o)
+			front := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+				if fails.Load() && strings.HasPrefix(r.URL.Path, "/data/d/") {
+					http.Error(w, "<Error><Code>"+code+"</Code></Error>", status)
+					return
+				}
+				proxy.ServeHTTP(w, r)
+			}))
+			t.Cleanup(front.Close)
+			n := startCluster(t, front.URL, 1, withSmallCache)[0]
+			n.warmUp(t, pinOf("s3://data/d/"), warm.PhaseCached)
+			fails.Store(true)
+			var lost []chunk.Object
+			n.bytesOnDisk(t, func(e disk.Entry) bool {
+				lost = append(lost, e.Object)
+				return false
+			})
+			for _, obj := range lost {
+				until(t, "the file is lost", func() bool {
+					left, _ := n.store.Evict(obj)
+					return left == 0
+				})
+			}
+			n.readMounted(t, o, 50)
+			if err := n.stop(); err != nil {
+				t.Fatal(err)
+			}
+			n.cfg.RestartGrace = config.Duration(time.Second)
+			n = start(t, n.cfg)
+			owned, _ := n.disks.Dirs()[0].Capacity()
+			until(t, "a reload has failed", func() bool { return n.restorer.Gap() != nil })
+			if now, _ := n.disks.Dirs()[0].Capacity(); now < owned || n.restorer.Gap().Reason == pull.NoSpace {
+				t.Errorf("%d of %d bytes remain after %+v", now, owned, n.restorer.Gap())
+			}
+			if code == "ExpiredToken" {
+				n.claim(t, dataset.Rule{}, "m/") // pins that fit replace even mounted data
+				fails.Store(false)
+				n.awaitPin(t, "s3://data/d/")
+			}
+		})
+	}
+}
+
+func TestCachedDataNeedsNoRoom(t *testing.T) {
+	shorttest.Skip(t)
+	t.Parallel()
+	o := newOrigin(t, shards(8, 512<<10))
+	n := startCluster(t, o.URL(), 1, withSmallCache)[0]
+	n.warmUp(t, pinOf("s3://data/d/"), warm.PhaseCached)
+	n.readMounted(t, o, 50)
+	n.warmUp(t, pinOf("s3://data/d/"), warm.PhaseCached)
+	n.warmUp(t, &warm.Target{Sources: []string{"s3://data/d/"}}, warm.PhaseCached)
+
+	put(t, o, "d/new", randomBytes(1<<20, 1))
+	short := n.apply(t, warm.DryRun, pinOf("s3://data/d/")).Shortfalls
+	if len(short) != 1 || short[0].NeedBytes>>20 != 1 || !short[0].FitsWithForce {
+		t.Errorf("the shortfalls are %v, want one of 1 MiB", short)
+	}
 }

@@ -136,7 +136,9 @@ func (n *Node) Used() int64 {
 
 // Available reports the node's whole capacity as free space, regardless of what the node stores.
 func (n *Node) Available(context.Context, []evict.Dataset) []dataset.Room {
-	return []dataset.Room{dataset.MemoryRoom(n.Capacity.Load(), 1)}
+	room := dataset.MemoryRoom(n.Capacity.Load(), 1)
+	room.Spare.Bytes = room.Free.Bytes - n.Used()
+	return []dataset.Room{room}
 }
 
 // HasSpace reports whether the given number of additional bytes fits within the node's capacity.

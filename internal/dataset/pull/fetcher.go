@@ -190,6 +190,8 @@ func (f *fetcher) yields() bool { return f.Op == Move && !f.Urgent }
 // arrival returns the reason why an item is stored, which decides what it may evict.
 func (f *fetcher) arrival(item Item) evict.Arrival {
 	switch {
+	case f.reloadCause != nil:
+		return evict.Arrival{Cause: f.reloadCause(item.Object)}
 	case f.Op == Move:
 		return evict.Arrival{Cause: evict.Move, LastRead: item.LastRead.UnixNano()}
 	case f.Op == Populate:
@@ -252,7 +254,7 @@ func (f *fetcher) fetch(ctx context.Context, item Item, index uint32) error {
 	case err == nil:
 		f.fetched.Add(1)
 		f.originDown.Store(false)
-	case reason == NoSpace && f.Op != Move: // each item of a move has its own claim to space
+	case reason == NoSpace && (f.Op != Move || f.reloadCause != nil): // each item of a move has its own claim to space
 		f.full.Store(true)
 	case reason == Unavailable && f.fetched.Load() == before:
 		f.originDown.Store(true)

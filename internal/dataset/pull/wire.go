@@ -101,6 +101,8 @@ func encodeRooms(rooms []dataset.Room) *pullpb.AvailableResponse {
 			Seed:      r.Seed,
 			InMemory:  r.InMemory,
 
+			SpareBytes:    r.Spare.Bytes,
+			SpareInodes:   r.Spare.Inodes,
 			MountedBytes:  r.Mounted.Bytes,
 			MountedInodes: r.Mounted.Inodes,
 			Occupants: protoconv.Slice(r.Occupants, func(o dataset.Occupant) *pullpb.Occupant {
@@ -122,6 +124,7 @@ func decodeRooms(resp *pullpb.AvailableResponse) []dataset.Room {
 			Allocation: disk.Allocation{UnitBytes: max(1, m.GetUnitBytes()), FileBytes: m.GetFileBytes()},
 			Seed:       m.GetSeed(),
 			InMemory:   m.GetInMemory(),
+			Spare:      disk.Amount{Bytes: m.GetSpareBytes(), Inodes: m.GetSpareInodes()},
 			Mounted:    disk.Amount{Bytes: m.GetMountedBytes(), Inodes: m.GetMountedInodes()},
 			Occupants: protoconv.Slice(m.GetOccupants(), func(o *pullpb.Occupant) dataset.Occupant {
 				return dataset.Occupant{URI: o.GetUri(), Bytes: o.GetBytes()}

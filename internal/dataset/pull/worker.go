@@ -37,10 +37,25 @@ func (s workerServer) Batch(req *pullpb.BatchRequest, out pullpb.Worker_BatchSer
 	return b.serve(out.Context(), func(p Progress) error { return out.Send(encodeBatchProgress(p)) })
 }
 
+// Reload has this member fetch at most [MaxItems] items of a pin. It shares the limits of a [Move], and asks earlier
+// owners first. cause returns [evict.Reload] or [evict.PartialReload] for an object, and is called concurrently. Reload
+// downloads no more once a chunk has found no space. It passes its progress to observe, and fails only for invalid items
+// or if ctx is done.
+func (s *Service) Reload(
+	ctx context.Context, items []Item, cause func(chunk.Object) evict.Cause, observe func(Progress),
+) error {
+	b := &batch{Request: Request{Op: Move, Items: items}, Service: s, reloadCause: cause}
+	return b.serve(ctx, func(p Progress) error {
+		observe(p)
+		return nil
+	})
+}
+
 // A batch is a Request that this member is executing.
 type batch struct {
 	Request
 	*Service
+	reloadCause func(chunk.Object) evict.Cause // set only by Service.Reload
 
 	mu     sync.Mutex
 	unsent Progress

@@ -11,7 +11,9 @@ import (
 
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/cache/disk"
+	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/pull"
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -29,16 +31,27 @@ func compareShortfalls(a, b *warmpb.Shortfall) int {
 // shortfalls returns the members that lack space, worst first. It skips members that do not
 // respond; the final verification reports their shares.
 func (p *inventory) shortfalls(ctx context.Context, a assignment) ([]*warmpb.Shortfall, error) {
+	short, _, err := p.assessSpace(ctx, a)
+	return short, err
+}
+
+// assessSpace is like shortfalls. For a pin, it also reports whether a member may need the space of deleted files.
+func (p *inventory) assessSpace(ctx context.Context, a assignment) (short []*warmpb.Shortfall, tight bool, _ error) {
 	// A dataset that was just unmounted is protected for a few more seconds.
 	for retry := p.registry.Releasing(); ; retry = false {
 		available := p.cfg.Pull.Rooms(ctx, slices.Collect(maps.Keys(a)), p.datasets)
-		var short []*warmpb.Shortfall
-		fullCopies := make(map[roomKind]disk.Amount)
-		for id, rooms := range available {
-			if p.target.EveryNode && p.fullCopyFits(a[id], rooms, fullCopies) {
-				continue
+		crowded := p.crowded(a, available)
+		missing := p.missingParts(ctx, crowded)
+		short = nil
+		tight = false
+		for id := range crowded {
+			rooms := available[id]
+			all, needs := p.needs(a[id], rooms), p.needs(missing[id], rooms)
+			for i := range rooms { // only missing data needs room, however much the rest has taken
+				rooms[i].Free = rooms[i].Free.Minus(all[i].Minus(needs[i]))
+				tight = tight || (needs[i] != disk.Amount{} && !rooms[i].Spare.Covers(needs[i]))
 			}
-			if s := shortfallOf(p.names.of(id), rooms, p.needs(a[id], rooms)); s != nil {
+			if s := shortfallOf(p.names.of(id), rooms, needs); s != nil {
 				if p.forTenant() {
 					s.Occupants = nil // the names of other tenants' datasets
 				}
@@ -47,9 +60,59 @@ func (p *inventory) shortfalls(ctx context.Context, a assignment) ([]*warmpb.Sho
 		}
 		if len(short) == 0 || !retry || backoff.Sleep(ctx, dataset.ReleaseDelay) != nil {
 			slices.SortFunc(short, compareShortfalls)
-			return short, ctx.Err()
+			return short, tight, ctx.Err()
 		}
 	}
+}
+
+// crowded returns the shares that would not fit if nothing of them were cached.
+func (p *inventory) crowded(a assignment, available map[string][]dataset.Room) assignment {
+	crowded := make(assignment)
+	fullCopies := make(map[roomKind]disk.Amount)
+	for id, rooms := range available {
+		rooms = slices.Clone(rooms)
+		for i := 0; i < len(rooms) && p.pinFor() > 0; i++ {
+			rooms[i].Free = rooms[i].Spare // a pin also protects the deleted files of its datasets
+		}
+		fits := p.target.EveryNode && p.fullCopyFits(a[id], rooms, fullCopies)
+		if !fits && shortfallOf(id, rooms, p.needs(a[id], rooms)) != nil {
+			crowded[id] = a[id]
+		}
+	}
+	return crowded
+}
+
+// missingParts returns the parts of a that the members lack. It includes all extra copies that no rule asks for yet. A
+// member may have those only in its relay reserve, which they must leave.
+func (p *inventory) missingParts(ctx context.Context, a assignment) assignment {
+	missing, toCheck := make(assignment), make(assignment)
+	for id, s := range a {
+		if p.addsCopies(id) {
+			missing[id] = s
+		} else {
+			toCheck[id] = s
+		}
+	}
+	d := dispatcher{
+		inventory: p,
+		request:   pull.Request{Op: pull.Check},
+		onBytes:   func(string, int64, int64) {},
+		onFailure: func(o outcome) { missing.add(o.member, o.part, 0) },
+	}
+	_ = d.run(ctx, toCheck) // the caller reports the end of ctx
+	return missing
+}
+
+// addsCopies reports whether the target may ask a member for copies that the current rules do not.
+func (p *inventory) addsCopies(id string) bool {
+	m := p.ring.Member(id)
+	return m == nil || slices.ContainsFunc(p.datasets, func(ds evict.Dataset) bool {
+		first := chunk.Object{Origin: ds.Origin, Bucket: ds.Bucket, Key: ds.Prefix}
+		if p.target.EveryNode {
+			return !p.cfg.Policy.HasFullCopy(id, m.Zone, first)
+		}
+		return p.replicas() > p.cfg.Policy.ReplicasIn(m.Zone, first)
+	})
 }
 
 // A roomKind holds what the footprint of an object depends on.

@@ -76,7 +76,7 @@ func (p *adminPass) retainAndLoad(ctx context.Context) ([]outcome, error) {
 	if err != nil {
 		return nil, err
 	}
-	short, err := p.shortfalls(ctx, all)
+	short, tight, err := p.assessSpace(ctx, all)
 	if err != nil {
 		return nil, err
 	}
@@ -101,16 +101,27 @@ func (p *adminPass) retainAndLoad(ctx context.Context) ([]outcome, error) {
 	p.track(all)
 	p.status.Phase = PhaseWarming
 	p.publish(p.status)
-	if p.pinFor() > 0 { // first, because the new files may need the space
-		if _, err := p.evictDeleted(ctx, p.datasets, p.datasets); err != nil {
-			p.cfg.Logger.Warn("deleted files may stay pinned", "target", p.target.Name, "error", err)
-		}
+	// A sweep scans every cache, so it goes first only if the new files need the space.
+	if tight {
+		p.releaseDeleted(ctx)
+	} else {
+		defer p.releaseDeleted(ctx)
 	}
 	missing, err := p.load(ctx, all)
 	if err != nil {
 		return nil, err
 	}
 	return missing, p.retain(ctx, true)
+}
+
+// releaseDeleted evicts the deleted files that the target's pins would keep.
+func (p *adminPass) releaseDeleted(ctx context.Context) {
+	if p.pinFor() <= 0 || ctx.Err() != nil {
+		return
+	}
+	if _, err := p.evictDeleted(ctx, p.datasets, p.datasets); err != nil {
+		p.cfg.Logger.Warn("deleted files may stay pinned", "target", p.target.Name, "error", err)
+	}
 }
 
 // retain creates or extends the target's pins and replication rules. Manifests are attached only at

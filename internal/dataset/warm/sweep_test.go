@@ -72,3 +72,25 @@ func TestPinnedTargetEvictsDeletedFiles(t *testing.T) {
 		expect(t, "cached files", c.cachedOf([]string{"d/0", "d/1", "d/2"}), "[d/0 d/2]")
 	})
 }
+
+func TestLoadingWaitsForTheSweepOnlyWithoutRoom(t *testing.T) {
+	for capacity, wantFetched := range map[int64]int64{10 * mib: mib, 5 * mib / 2: 0} {
+		files := numbered("d/%d", 2)
+		withCluster(t, 1, files, func(t *testing.T, c *testCluster) {
+			c.Nodes[0].Capacity.Store(capacity)
+			pin := func() { c.run(&Target{Sources: []string{"s3://b/d/"}, PinFor: durationpb.New(time.Hour)}, PhaseCached) }
+			pin()
+			delete(files, "d/0")
+			files["d/2"] = mib
+			c.OriginBytes.Store(0)
+			var fetched int64
+			c.failMetadata(func(string, string) error { // the last listing is that of the sweep
+				fetched = c.OriginBytes.Load()
+				return nil
+			})
+			pin()
+			expect(t, "bytes fetched before the sweep", fetched, wantFetched)
+			expect(t, "cached files", c.cachedOf([]string{"d/0", "d/1", "d/2"}), "[d/1 d/2]")
+		})
+	}
+}

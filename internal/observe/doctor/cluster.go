@@ -13,6 +13,7 @@ import (
 	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/cache/disk"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/pull"
 	"github.com/shardwell/shardwell/internal/observe/doctor/doctorpb"
 	"github.com/shardwell/shardwell/internal/report"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -108,6 +109,25 @@ func checkPins(r *checklist, pins []dataset.Pin) {
 		r.warn("pins", "expiring within a day: %s", strings.Join(names, ", ")).
 			fix("to extend a pin, repeat its shardwell warm --pin command")
 	}
+}
+
+// checkPinGap says why the node has not reloaded all the pinned data that it lacks.
+func (n Node) checkPinGap(_ context.Context, r *checklist) {
+	gap := n.PinGap
+	if gap == nil {
+		return
+	}
+	remedy := "the node keeps trying; to try now, repeat the pin's shardwell warm --pin command"
+	switch gap.Reason {
+	case pull.NoSpace:
+		remedy = "add nodes or disk space, or remove a pin with shardwell warm --pin=0"
+	case pull.Forbidden:
+		remedy = "renew the node's credentials or grant them access; " + remedy
+	case pull.NotFound, pull.Changed:
+		remedy = "to pin the current files, repeat the pin's shardwell warm --pin command"
+	}
+	uri := printable.String(dataset.URI(gap.Dataset))
+	r.warn("pin-reload", "the pin of %s is incomplete: %s", uri, printable.String(gap.Detail)).fix(remedy)
 }
 
 // intermittentFaults maps log messages to remedies. A test of the node is unlikely to meet these faults again.

@@ -19,6 +19,7 @@ import (
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset"
+	"github.com/shardwell/shardwell/internal/dataset/pinstore"
 	"github.com/shardwell/shardwell/internal/mount"
 	"github.com/shardwell/shardwell/internal/report"
 	"github.com/shardwell/shardwell/objstore/origin"
@@ -41,6 +42,7 @@ type Node struct {
 	Origins  *origin.Pool
 	Mounts   []*mount.Mount
 	Pins     []dataset.Pin
+	PinGap   *pinstore.Gap // nil if there is none
 }
 
 // A Request selects the checks of a diagnosis.

@@ -117,13 +117,14 @@ func (s probeServer) Examine(ctx context.Context, req *doctorpb.ExamineRequest) 
 		check{"node", func(_ context.Context, r *checklist) { checkStatus(r, n.Status) }},
 		check{"peers", func(ctx context.Context, r *checklist) { n.checkPaths(ctx, r, n.neighbors()) }},
 		check{"strangers", n.checkStrangers},
+		check{"pin-reload", n.checkPinGap},
 		check{"endpoint", target.checkEndpoint})
 	if target.uri != nil {
 		checks = append(checks, check{"origin", target.check})
 	}
 	for _, f := range runChecksWithin(ctx, examineTimeout, checks...) {
 		// Other warnings, such as of an old kernel, usually hold for all members and would only repeat.
-		if f.Result == report.Fail || f.Check == "strangers" || f.Check == "disk-space" {
+		if f.Result == report.Fail || slices.Contains([]string{"strangers", "disk-space", "pin-reload"}, f.Check) {
 			resp.Problems = append(resp.Problems, report.ToValidUTF8(f))
 		}
 	}
@@ -151,6 +152,7 @@ func (n Node) checkMembers(ctx context.Context, r *checklist, request Request) {
 	}
 	if len(members) < 2 {
 		n.checkStrangers(ctx, r)
+		n.checkPinGap(ctx, r)
 		return
 	}
 	slices.SortFunc(members, func(a, b *report.Member) int { return strings.Compare(a.Name, b.Name) })

@@ -182,7 +182,9 @@ type Room struct {
 	InMemory      bool                   `protobuf:"varint,6,opt,name=in_memory,json=inMemory,proto3" json:"in_memory,omitempty"`
 	MountedBytes  int64                  `protobuf:"varint,7,opt,name=mounted_bytes,json=mountedBytes,proto3" json:"mounted_bytes,omitempty"` // further space that a forced warm-up can take
 	MountedInodes int64                  `protobuf:"varint,8,opt,name=mounted_inodes,json=mountedInodes,proto3" json:"mounted_inodes,omitempty"`
-	Occupants     []*Occupant            `protobuf:"bytes,9,rep,name=occupants,proto3" json:"occupants,omitempty"` // largest first
+	Occupants     []*Occupant            `protobuf:"bytes,9,rep,name=occupants,proto3" json:"occupants,omitempty"`                       // largest first
+	SpareBytes    int64                  `protobuf:"varint,10,opt,name=spare_bytes,json=spareBytes,proto3" json:"spare_bytes,omitempty"` // the part of bytes that the datasets do not hold yet; zero from version 0.6
+	SpareInodes   int64                  `protobuf:"varint,11,opt,name=spare_inodes,json=spareInodes,proto3" json:"spare_inodes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -278,6 +280,20 @@ func (x *Room) GetOccupants() []*Occupant {
 		return x.Occupants
 	}
 	return nil
+}
+
+func (x *Room) GetSpareBytes() int64 {
+	if x != nil {
+		return x.SpareBytes
+	}
+	return 0
+}
+
+func (x *Room) GetSpareInodes() int64 {
+	if x != nil {
+		return x.SpareInodes
+	}
+	return 0
 }
 
 // An Occupant is a directory whose data is in use.
@@ -742,7 +758,7 @@ const file_internal_dataset_pull_pullpb_pull_proto_rawDesc = "" +
 	"\x10AvailableRequest\x127\n" +
 	"\bdatasets\x18\x01 \x03(\v2\x1b.shardwell.evict.v1.DatasetR\bdatasets\"B\n" +
 	"\x11AvailableResponse\x12-\n" +
-	"\x05rooms\x18\x02 \x03(\v2\x17.shardwell.warm.v1.RoomR\x05rooms\"\xaa\x02\n" +
+	"\x05rooms\x18\x02 \x03(\v2\x17.shardwell.warm.v1.RoomR\x05rooms\"\xee\x02\n" +
 	"\x04Room\x12\x14\n" +
 	"\x05bytes\x18\x01 \x01(\x03R\x05bytes\x12\x16\n" +
 	"\x06inodes\x18\x02 \x01(\x03R\x06inodes\x12\x1d\n" +
@@ -754,7 +770,11 @@ const file_internal_dataset_pull_pullpb_pull_proto_rawDesc = "" +
 	"\tin_memory\x18\x06 \x01(\bR\binMemory\x12#\n" +
 	"\rmounted_bytes\x18\a \x01(\x03R\fmountedBytes\x12%\n" +
 	"\x0emounted_inodes\x18\b \x01(\x03R\rmountedInodes\x129\n" +
-	"\toccupants\x18\t \x03(\v2\x1b.shardwell.warm.v1.OccupantR\toccupants\"2\n" +
+	"\toccupants\x18\t \x03(\v2\x1b.shardwell.warm.v1.OccupantR\toccupants\x12\x1f\n" +
+	"\vspare_bytes\x18\n" +
+	" \x01(\x03R\n" +
+	"spareBytes\x12!\n" +
+	"\fspare_inodes\x18\v \x01(\x03R\vspareInodes\"2\n" +
 	"\bOccupant\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x14\n" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\"\xaa\x02\n" +
