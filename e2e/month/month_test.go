@@ -22,10 +22,11 @@ var (
 )
 
 const (
-	fullMonth    = 30
-	dayLength    = 20 * time.Second // at least; also the value of --protect-for
-	restartGrace = 10 * time.Second
-	pinDeadline  = time.Minute // from the end of an event
+	fullMonth     = 25               // with the scale-down and the returning dataset, as long as 30 plain days
+	dayLength     = 20 * time.Second // at least; also the value of --protect-for
+	historyLength = 4 * dayLength    // for which an owner remembers evicted data
+	restartGrace  = 10 * time.Second
+	pinDeadline   = time.Minute // from the end of an event
 
 	minTurnover  = 20 // new data in a full month, as a multiple of the cache
 	maxCostRatio = 1.1
@@ -44,6 +45,9 @@ func TestMonth(t *testing.T) {
 	s.put("pinned/index/", 1001, 10) // so that the listing has two pages
 	s.renewPin(0)
 	first := s.fixedTasks("first/")
+	returning := s.put("returning/", 96, mib/2)
+	s.train(s.lastingMounts(), returning)
+	forgotten := time.After(historyLength)
 	var order []int
 	for day := 1; day <= *days; day++ {
 		if len(order) == 0 {
@@ -51,8 +55,14 @@ func TestMonth(t *testing.T) {
 		}
 		s.runDay(day, events[order[0]])
 		order = order[1:]
+		if day == *days/2 {
+			s.scaleDown()
+		}
 	}
+	<-forgotten
 	time.Sleep(dayLength) // all protection expires
+	s.trainAgain(returning)
+	time.Sleep(dayLength)
 	last := s.fixedTasks("last/")
 
 	if float64(last.Bytes()) > maxCostRatio*float64(first.Bytes()) || float64(len(last)) > maxCostRatio*float64(len(first)) {
@@ -66,6 +76,7 @@ func TestMonth(t *testing.T) {
 		t.Errorf("less than %d times the cache has passed through it", minTurnover)
 	}
 	printTotal("month_origin_mib", s.Origin.Requests().Bytes())
+	printTotal("month_least_mib", s.putBytes)
 	printTotal("month_read_mib", s.readBytes.Load())
 }
 
@@ -84,6 +95,45 @@ func (s *site) fixedTasks(dir string) (all origin.Requests) {
 		all = append(all, cost...)
 	}
 	return all
+}
+
+// trainAgain checks that a dataset that was evicted long ago costs as much as a new one.
+func (s *site) trainAgain(files []file) {
+	cost := s.costOf(func() { s.train(s.lastingMounts(), files) })
+	copies := float64(cost.Bytes()) / float64(int64(len(files))*files[0].Size)
+	s.t.Logf("the returning dataset: %.2f copies", copies)
+	if copies > maxCostRatio {
+		s.t.Errorf("the returning dataset has cost over %v copies", maxCostRatio)
+	}
+}
+
+// scaleDown removes half of the nodes while the pins exceed the others, and then replaces them. The reload must not
+// evict the data of a running job.
+func (s *site) scaleDown() {
+	time.Sleep(dayLength) // the job needs the room of yesterday's data
+	s.put("large/", 144, mib/2)
+	s.command(s.live[0], "warm", "--pin", "--force", root+"large/")
+	files := s.put("running/", 64, mib/4)
+	for len(s.live) > nodes/2 {
+		s.remove(s.live[len(s.live)-1])
+	}
+	for start := time.Now(); ; time.Sleep(2 * time.Second) {
+		s.train(s.lastingMounts(), files)
+		result, _ := s.live[0].Run("doctor") // it also reports the missing nodes
+		if strings.Contains(result.Stdout, "the pins no longer fit") {
+			break
+		}
+		if time.Since(start) > pinDeadline {
+			s.t.Errorf("doctor does not say why the pins are incomplete:\n%s", result.Stdout)
+			break
+		}
+	}
+	s.command(s.live[0], "warm", "--check", root+"running/")
+	for len(s.live) < nodes {
+		s.join()
+	}
+	s.t.Logf("scale-down: waited %.0f s for the pins", (s.awaitPin("large/") + s.awaitPin("pinned/")).Seconds())
+	s.command(s.live[0], "warm", "--pin=0", root+"large/")
 }
 
 // costOf returns the origin requests during step, except those that only a busy machine causes.
@@ -117,7 +167,7 @@ func (s *site) runDay(day int, e event) {
 	cost := s.costOf(func() {
 		e.run(s, s.live[1+s.rng.IntN(nodes-1)])
 		must(s.t, stream.Wait())
-		waited = s.awaitPin()
+		waited = s.awaitPin("pinned/")
 	})
 	reloaded := cost.Where(func(r origin.Request) bool { return strings.HasPrefix(r.Key, "pinned/") })
 	s.t.Logf("day %d, %s: waited %.0f s for the pin, of which %d bytes were downloaded again",
@@ -139,10 +189,10 @@ func (s *site) renewPin(day int) {
 	s.command(s.anyNode(), "warm", "--pin", "--force", root+"pinned/")
 }
 
-// awaitPin returns how long it took until every pinned byte was on its owner.
-func (s *site) awaitPin() time.Duration {
+// awaitPin returns how long it took until every byte of a pinned directory was on its owner.
+func (s *site) awaitPin(dir string) time.Duration {
 	for start := time.Now(); ; time.Sleep(2 * time.Second) {
-		_, err := s.live[0].Run("warm", "--check", root+"pinned/")
+		_, err := s.live[0].Run("warm", "--check", root+dir)
 		if err == nil {
 			return time.Since(start)
 		}
@@ -174,12 +224,12 @@ var events = []event{
 	}},
 	{name: "join and drain", drains: true, run: func(s *site, n *node) {
 		s.join()
-		s.awaitPin()
+		s.awaitPin("pinned/")
 		s.drain(n)
 	}},
 	{name: "drain and join", drains: true, run: func(s *site, n *node) {
 		s.drain(n)
-		s.awaitPin()
+		s.awaitPin("pinned/")
 		s.join()
 	}},
 	{name: "loss and join", losesData: true, run: func(s *site, n *node) {

@@ -45,6 +45,7 @@ type site struct {
 	pods   int
 
 	createdBytes int64
+	putBytes     int64 // the part that no node has written, so that any cache must download it
 	readBytes    atomic.Int64
 }
 
@@ -175,6 +176,7 @@ func (s *site) newFiles(dir string, count int, size int64) (files []file) {
 // put adds new files at the origin.
 func (s *site) put(dir string, count int, size int64) []file {
 	files := s.newFiles(dir, count, size)
+	s.putBytes += int64(count) * size
 	for _, f := range files {
 		options := minio.PutObjectOptions{DisableContentSha256: true}
 		_, err := s.client.PutObject(s.t.Context(), bucket, f.key, bytes.NewReader(f.Bytes()), size, options)

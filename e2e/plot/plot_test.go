@@ -117,8 +117,9 @@ func TestRowsShowTheirMeasures(t *testing.T) {
 		fmt.Fprintf(&log, format, "expired", epoch+1, epoch+5)
 	}
 	log.WriteString(`=== RUN   TestMonth
-{"measure":"month_origin_mib","value":5000,"detail":"30 days; seed 1"}
-{"measure":"month_read_mib","value":9000,"detail":"30 days; seed 1"}
+{"measure":"month_origin_mib","value":5000,"detail":"25 days; seed 1"}
+{"measure":"month_least_mib","value":4900,"detail":"25 days; seed 1"}
+{"measure":"month_read_mib","value":9000,"detail":"25 days; seed 1"}
 {"measure":"month_origin_mib","value":500,"detail":"3 days; seed 1"}
 {"measure":"broadcast_efficiency","value":0.8,"detail":"8 nodes at 100 Mbit/s read 1 x 1140 MiB; striped"}
 {"measure":"plaintext_cores_for_100_gbit","value":7.2,"detail":"in cores"}
@@ -131,18 +132,18 @@ func TestRowsShowTheirMeasures(t *testing.T) {
 
 		"| 4.0 s; copies downloaded: 1.10 | 2.0 s; copies: 3 |": "docs/benchmarks.md",
 
-		"expired data | 60%, 80% |":          "docs/benchmarks.md",
-		"fresh data | 20%, 40% |":            "docs/benchmarks.md",
-		"fresh data, 7 |":                    "docs/benchmarks.md",
-		"| 5000 | 9000 ":                     "docs/benchmarks.md",
-		"| 125.0 s | At least 799.9 s":       "docs/benchmarks.md",
-		"cores**, or 7 with":                 "docs/benchmarks.md",
-		"Gbit/s, or 7 with":                  "README.md",
-		"25% over 4.0 s":                     "docs/benchmark-details.md",
-		"| 8.0 s | 2.0 s | 4.0 s (rclone) |": "docs/benchmarks.md",
-		"shards | 8.00, 0 | 2.00, 0 |":       "docs/benchmark-details.md",
-		"2.00<!-- end --> times":             "README.md",
-		"2.00<!-- end --> 倍":                 "README.zh-CN.md",
+		"expired data | 60%, 80% |":                  "docs/benchmarks.md",
+		"fresh data | 20%, 40% |":                    "docs/benchmarks.md",
+		"fresh data, 7 |":                            "docs/benchmarks.md",
+		"| 5000; the least possible is 4900 | 9000 ": "docs/benchmarks.md",
+		"| 125.0 s | At least 799.9 s":               "docs/benchmarks.md",
+		"cores**, or 7 with":                         "docs/benchmarks.md",
+		"Gbit/s, or 7 with":                          "README.md",
+		"25% over 4.0 s":                             "docs/benchmark-details.md",
+		"| 8.0 s | 2.0 s | 4.0 s (rclone) |":         "docs/benchmarks.md",
+		"shards | 8.00, 0 | 2.00, 0 |":               "docs/benchmark-details.md",
+		"2.00<!-- end --> times":                     "README.md",
+		"2.00<!-- end --> 倍":                         "README.zh-CN.md",
 	} {
 		if !bytes.Contains(files[name], []byte(want)) {
 			t.Errorf("%s lacks %q", name, want)
