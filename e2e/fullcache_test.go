@@ -499,7 +499,8 @@ func TestFullCacheLoadsSlicesLikeAnEmptyOne(t *testing.T) {
 	f.epoch(fresh)
 	onFull, bytes := load("second/")
 	f.want("the model", bytes/float64(m.shards*len(data)), 1.05)
-	if onFull > 1.3*onEmpty {
+	// The usual ratio is 1.1, and over 3 if the owners drop their hints. On a busy machine, ranks overtake some hints.
+	if onFull > 2*onEmpty {
 		t.Errorf("%v requests on full caches, and %v on empty ones", onFull, onEmpty)
 	}
 }
