@@ -157,7 +157,8 @@ func (p *pass) whyFull(obj chunk.Object) string {
 // findExcess applies the two limits for a new pin to the existing ones: that of the zone, and that of each directory.
 func (p *pass) findExcess(ctx context.Context) {
 	size := func(n int64) string { return humanize.IBytes(uint64(max(0, n))) }
-	pinned, capacity := p.Cache.Policy.Registry.SharedPinBytes(p.Cache.Policy.Layout.Zone), p.zoneCapacity()
+	pinned := p.Cache.Policy.Registry.SharedPinBytes(p.Cache.Policy.Layout.Zone)
+	capacity := p.zoneCapacity()
 	p.excess = make(map[*disk.Dir]string)
 	for d, need := range p.shares(ctx) {
 		switch room := p.emptyRoom(d).Free; {

@@ -46,7 +46,8 @@ func (p *inventory) assessSpace(ctx context.Context, a assignment) (short []*war
 		tight = false
 		for id := range crowded {
 			rooms := available[id]
-			all, needs := p.needs(a[id], rooms), p.needs(missing[id], rooms)
+			all := p.needs(a[id], rooms)
+			needs := p.needs(missing[id], rooms)
 			for i := range rooms { // only missing data needs room, however much the rest has taken
 				rooms[i].Free = rooms[i].Free.Minus(all[i].Minus(needs[i]))
 				tight = tight || (needs[i] != disk.Amount{} && !rooms[i].Spare.Covers(needs[i]))
@@ -85,7 +86,8 @@ func (p *inventory) crowded(a assignment, available map[string][]dataset.Room) a
 // missingParts returns the parts of a that the members lack. It includes all extra copies that no rule asks for yet. A
 // member may have those only in its relay reserve, which they must leave.
 func (p *inventory) missingParts(ctx context.Context, a assignment) assignment {
-	missing, toCheck := make(assignment), make(assignment)
+	missing := make(assignment)
+	toCheck := make(assignment)
 	for id, s := range a {
 		if p.addsCopies(id) {
 			missing[id] = s
