@@ -174,7 +174,8 @@ func (o *object) prepareRoom(ctx context.Context, req chunk.Request, n int64) (i
 	if c.cfg.MakeRoom != nil && !searchHasFailed {
 		c.cfg.MakeRoom(ctx, o.Object, o.id, pending)
 	}
-	if !mayUseReserve || c.cfg.HasRoom(o.Object, o.id, pending) || !c.cfg.Keeps(o.Object, o.id, max(pending, waiting+n)) {
+	needsReserve := mayUseReserve && !c.cfg.HasRoom(o.Object, o.id, pending)
+	if !needsReserve || !c.cfg.Keeps(o.Object, o.id, max(pending, waiting+n)) {
 		return false
 	}
 	return o.disk.ahead.HoldAhead(ctx, o.unrequested(req.Span), pending)

@@ -208,7 +208,7 @@ func (p *pass) shares(ctx context.Context) map[*disk.Dir]disk.Amount {
 	return shares
 }
 
-// fetch loads a batch, and notes what remains missing. It returns errStopped unless the failures concern single objects.
+// fetch loads a batch, and notes what remains missing. It returns errStopped unless only single objects failed.
 func (p *pass) fetch(ctx context.Context, pin dataset.Pin, items []pull.Item) error {
 	var stop error
 	clear(p.hasVictims)

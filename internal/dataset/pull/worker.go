@@ -39,8 +39,8 @@ func (s workerServer) Batch(req *pullpb.BatchRequest, out pullpb.Worker_BatchSer
 
 // Reload has this member fetch at most [MaxItems] items of a pin. It shares the limits of a [Move], and asks earlier
 // owners first. cause returns [evict.Reload] or [evict.PartialReload] for an object, and is called concurrently. Reload
-// downloads no more once a chunk has found no space. It passes its progress to observe, and fails only for invalid items
-// or if ctx is done.
+// downloads no more once a chunk has found no space. It passes its progress to observe, and fails only for invalid
+// items or if ctx is done.
 func (s *Service) Reload(
 	ctx context.Context, items []Item, cause func(chunk.Object) evict.Cause, observe func(Progress),
 ) error {
