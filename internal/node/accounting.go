@@ -72,6 +72,16 @@ func (n *Node) linkRate() float64 {
 	return doctor.LinkRate(self)
 }
 
+// throttledTTL exceeds the interval at which the limit on the origin's rate reports that it is reached.
+const throttledTTL = 10 * time.Second
+
+// originPath implements [cache.Config.OriginPath].
+func (n *Node) originPath(b objstore.Bucket) objstore.Path {
+	path := n.origins.Path(b)
+	path.Throttled = time.Since(n.rateLimits.Origin(objstore.Endpoint(b.Origin)).LastThrottled()) < throttledTTL
+	return path
+}
+
 // isOnDrive reports whether d is on any file system but tmpfs.
 func isOnDrive(d *disk.Dir) bool {
 	var st unix.Statfs_t

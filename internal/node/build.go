@@ -303,7 +303,7 @@ func (n *Node) buildCache() (err error) {
 		LinkRate:          n.linkRate(),
 		MayBypass:         n.mayBypassCache,
 		OriginUnreachable: n.origins.Health().Unreachable,
-		OriginPath:        n.origins.Path,
+		OriginPath:        n.originPath,
 		ProgressTimeout:   time.Duration(n.cfg.OriginTimeout),
 		Logger:            n.log,
 	})
