@@ -20,6 +20,8 @@ const (
 
 	// meanTime spans several round trips, and so the pause and the burst that a lost packet causes.
 	meanTime = 1500 * time.Millisecond
+	// maxSplitQueueTime lets the window grow while a response delivers at least about 1 MB/s.
+	maxSplitQueueTime = time.Second
 	// maxDistantRequests leaves a margin over the 10 connections of boto3 for the round trip between two requests.
 	maxDistantRequests = 16
 	// maxDistantTime bounds the time in which those requests arrive, so that many nodes cannot flood a slow link.
@@ -29,7 +31,6 @@ const (
 // SetPath records the state of the network between this node and the bucket at time now.
 func (w *Window) SetPath(now time.Time, p objstore.Path) {
 	w.path = p
-	w.uncached.distant = p.RoundTrip >= minDistance
 	if w.isCongested() {
 		w.congestedAt = now
 	}
@@ -45,7 +46,9 @@ func (w *Window) wasCongested() bool { return w.lastBlock.Sub(w.congestedAt) < c
 func (w *Window) isLinkLimited(s *source) bool { return s.split && w.isCongested() }
 
 // IsDistant reports whether the next request may go to a distant bucket, from this node or from a peer.
-func (w *Window) IsDistant() bool { return w.slowest().distant }
+func (w *Window) IsDistant() bool {
+	return w.path.RoundTrip >= minDistance && w.slowest() == &w.uncached
+}
 
 // distantRequests returns how many requests to keep in flight however slow the responses are. It is 0 unless the bucket
 // is distant and the path is free.
@@ -55,6 +58,17 @@ func (w *Window) distantRequests() int64 {
 	}
 	arriving := int64(w.meanRate * maxDistantTime.Seconds())
 	return min(maxDistantRequests, arriving/int64(w.uncached.bodyBlocks()))
+}
+
+// maxDistantBlocks bounds the ordinary window for a distant bucket, whose samples mislead it in two ways. A round may
+// be the burst that follows a lost packet. And some response is always very slow, so on a full link each added request
+// makes the bucket seem slower, and the window larger.
+func (w *Window) maxDistantBlocks() float64 {
+	queueTime := w.uncached.queueTime()
+	if w.uncached.split {
+		queueTime = min(queueTime, maxSplitQueueTime)
+	}
+	return w.meanRate * queueTime.Seconds()
 }
 
 // distantTurns is like distantRequests for a broadcast. Its chunks are not split, so it takes twice as many to bridge a

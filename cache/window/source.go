@@ -34,7 +34,6 @@ type source struct {
 	interval best // between later blocks
 	direct   best // like interval, but averaged over whole responses that pass through no peer
 	split    bool // see maxChunkTime
-	distant  bool // see minDistance
 }
 
 // bodyBlocks returns the largest fraction of a chunk that a response delivers in maxBodyTime.
@@ -88,7 +87,7 @@ func (s *source) slowness(interval time.Duration) float64 {
 // measureLatency takes a sample from a response whose first block has just arrived.
 func (s *source) measureLatency(r *Stream) {
 	latency := r.last.Sub(r.sampleStart)
-	s.addSample(&s.latency, r.last, latency, r.quiet || latency > 2*s.queueTime())
+	s.latency.add(r.last, latency, r.quiet || latency > 2*s.queueTime())
 }
 
 // measureSpeed takes a sample from the latest blocks of a response.
@@ -98,17 +97,8 @@ func (s *source) measureSpeed(r *Stream) {
 		// A burst from a socket buffer, or from a peer that combines several responses, must not end the split.
 		interval = max(interval, s.direct.value)
 	}
-	s.addSample(&s.interval, r.last, interval, r.quiet || s.exceedsQueue(interval))
+	s.interval.add(r.last, interval, r.quiet || s.exceedsQueue(interval))
 	s.updateSplit()
-}
-
-// addSample adds a sample to b. Some response of a distant source is always very slow, and judging by those alone would
-// enlarge the window again and again. Such a source therefore counts as slower only if all its samples are credible.
-func (s *source) addSample(b *best, now time.Time, sample time.Duration, credible bool) {
-	if s.distant && !credible {
-		b.runnerUp = 0
-	}
-	b.add(now, sample, credible)
 }
 
 // exceedsQueue reports whether blocks at the given interval are slower than the window's own queue can explain.

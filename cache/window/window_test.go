@@ -323,28 +323,17 @@ func TestOnlyAFreeDistantPathGetsMoreRequests(t *testing.T) {
 	}
 }
 
-// On a full distant link, some responses are always very slow, and others arrive in bursts. Neither shows that more
-// requests would help.
+// On a full distant link, some responses are very slow, and others arrive in bursts. Neither shows that more requests
+// would help.
 func TestUnequalResponsesDoNotEnlargeTheWindow(t *testing.T) {
 	const link = 40e6
 	s := simulation{Window: New(geometry), now: time.Unix(0, 0)}
 	s.SetPath(s.now, objstore.Path{RoundTrip: 70 * time.Millisecond})
 	s.transfer(path{link, 80e6, 70 * time.Millisecond}, 32*chunkBytes)
-	before := s.uncached.interval.value
-	for range maxDistantRequests {
-		s.Open(s.now, true)
-	}
-	for range 10 {
-		for _, interval := range []time.Duration{before * 3 / 2, before * 40} {
-			stream := s.Open(s.now, true)
-			for range sampleBlocks {
-				s.now = s.now.Add(interval)
-				s.Observe(&stream, s.now, chunk.Block{Data: data})
-			}
-			s.Close(&stream)
-		}
-	}
-	if got := s.uncached.interval.value; got > 2*before {
-		t.Errorf("a block is expected to take %v instead of %v", got, before)
+	s.uncached.interval = best{value: 500 * time.Millisecond}
+	s.uncached.updateSplit()
+	s.rate *= 5
+	if got := s.Blocks() * blockBytes; got > link*5/4 {
+		t.Errorf("%d MB in flight on a link of %g MB/s", got/1e6, link/1e6)
 	}
 }
