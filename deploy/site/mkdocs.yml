@@ -59,6 +59,7 @@ nav:
           - guides/credentials.md
           - guides/gcs-and-azure.md
           - guides/hugging-face.md
+          - guides/distant-bucket.md
       - Use Kubernetes:
           - guides/managed-kubernetes.md
           - guides/datasets.md
