@@ -29,8 +29,22 @@ func (l *link) needsWriterForEncryption(op *journal.Op) bool {
 
 // ignoresEncryption reports whether leader has a version that would store change without the encryption that it needs.
 func (s *Service) ignoresEncryption(leader string, change journal.Change) bool {
-	isOld := func(m member.Member) bool { return m.ID == leader && m.Protocol < peer.ProtocolRecordedEncryption }
-	return change.IsEncrypted() && leader != s.self && slices.ContainsFunc(s.cfg.Members(), isOld)
+	return change.IsEncrypted() && s.predatesEncryption(leader)
+}
+
+// predatesEncryption reports whether node is another member whose version ignores the encryption in an operation.
+func (s *Service) predatesEncryption(node string) bool {
+	isOld := func(m member.Member) bool { return m.ID == node && m.Protocol < peer.ProtocolRecordedEncryption }
+	return node != s.self && slices.ContainsFunc(s.cfg.Members(), isOld)
+}
+
+// uploaders returns the nodes that may upload op, in order of preference. The last one is this node.
+func (s *Service) uploaders(op *journal.Op) []string {
+	nodes := []string{op.Blob.Holders[0], op.Blob.Holders[1], s.self}
+	if e, _ := op.Encryption(); e.Algorithm != "" {
+		return slices.DeleteFunc(nodes, s.predatesEncryption)
+	}
+	return nodes
 }
 
 // A foreignKeyError reports that the leader's credentials were denied a write with the encryption of another node's

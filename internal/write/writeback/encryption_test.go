@@ -3,6 +3,7 @@ package writeback
 import (
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -127,6 +128,27 @@ func TestOldLeaderGetsNoEncryptedChange(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestOldHolderUploadsNoEncryptedFile(t *testing.T) {
+	withCluster(t, 2, 1, func(c *cluster) {
+		m := c.mountWith(0, "writer", encryptions[1])
+		c.mountWith(1, "old", encryptions[0])
+		c.setProtocol(1, peer.ProtocolRecordedEncryption-1)
+		var failures atomic.Int64
+		c.setFault(func(op, _ string, id chunk.Identity) error {
+			switch {
+			case op == "prepare" && id == "old":
+				c.Error("the old holder has started an upload")
+			case op == "prepare" && failures.Add(1) <= 3:
+				return errInjected
+			}
+			return nil
+		})
+		c.ok(m.save("large", strings.Repeat("x", blobstore.PieceBytes+1)))
+		c.ok(m.await(m.ctx))
+		c.wantEncryption(encryptions[1], "large")
+	})
 }
 
 // Version 0.6 does not record the encryption of its changes.
