@@ -52,8 +52,8 @@ func (c *testCluster) mount(b objstore.Bucket, prefix, snapshot string) {
 func sources(uris ...string) *Target { return &Target{Sources: uris} }
 
 // SEMANTICS W6: `shardwell warm --evict` of a directory also removes the tenants' copy at the nodes' endpoint, even if
-// the nodes' credentials may not read it. It spares and names the data of Datasets, of pinned or mounted snapshots and
-// of pending uploads. It fails if a node cannot search its cache.
+// the nodes' credentials may not read it. In that copy, it spares and names the data of Datasets, of pinned or mounted
+// snapshots and of pending uploads. It fails if a node cannot search its cache.
 func TestEvictionOfTheTenantsCopySparesWhatIsNeeded(t *testing.T) {
 	journal := "d/out/" + objstore.JournalName
 	keys := []string{"d/deleted", "d/plain", "d/sub/plain", "d/set/a", "d/pinned/a", "d/mounted/old", journal, "dd/outside"}
