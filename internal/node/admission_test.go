@@ -67,6 +67,9 @@ func TestWhatFitsTheDryRunFitsTheCache(t *testing.T) {
 				Dataset: evict.Dataset{Origin: bucket.Origin, Bucket: bucket.Name, Prefix: "mounted/"},
 				Policy:  []evict.Policy{evict.Epoch, evict.LRU}[rng.IntN(2)],
 			})()
+			for _, other := range nodes { // Claim does not wait for a busy member, whose room would shrink later
+				until(t, "each member knows of the mount", func() bool { return len(other.policy.Registry.Mounts()) > 0 })
+			}
 			idle, _ := largestThatFits(t, n, "idle/", generatedCount(files, "idle/"))
 			n.warmUp(t, idle, warm.PhaseCached)
 			time.Sleep(dataset.ReleaseDelay) // the job's claim lingers
