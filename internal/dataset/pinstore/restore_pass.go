@@ -14,6 +14,8 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset/pull"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/ring"
 )
 
 // errStopped ends the work on a manifest after a failure that its other objects would probably repeat.
@@ -26,8 +28,9 @@ type pass struct {
 	pins      []dataset.Pin // in this zone, with a manifest
 	manifests []dataset.Pin // the first of those for each manifest
 
-	excess     map[*disk.Dir]string // why the pins do not fit, or ""; nil until data is found to be missing
-	hasVictims map[*disk.Dir]bool   // for the directories that have been searched since the latest batch
+	needs      map[*disk.Dir]disk.Amount // the result of shares; nil until data is found to be missing
+	excess     map[*disk.Dir]string      // why the pins do not fit, or ""
+	hasVictims map[*disk.Dir]bool        // for the directories that have been searched since the latest batch
 
 	gap            *Gap
 	downloadFailed bool
@@ -124,8 +127,9 @@ func (p *pass) mayStore(ctx context.Context, pin dataset.Pin, obj chunk.Object, 
 	if d != nil && d.State() == disk.Down {
 		return false // its recovery causes another pass
 	}
-	if p.excess == nil {
-		p.findExcess(ctx)
+	if p.needs == nil {
+		p.needs = p.shares(ctx)
+		p.findExcess()
 	}
 	if p.Cache.HasSpace(obj, p.Cache.Policy.Layout.SizeOf(obj, index)) {
 		return true
@@ -155,12 +159,12 @@ func (p *pass) whyFull(obj chunk.Object) string {
 }
 
 // findExcess applies the two limits for a new pin to the existing ones: that of the zone, and that of each directory.
-func (p *pass) findExcess(ctx context.Context) {
+func (p *pass) findExcess() {
 	size := func(n int64) string { return humanize.IBytes(uint64(max(0, n))) }
 	pinned := p.Cache.Policy.Registry.SharedPinBytes(p.Cache.Policy.Layout.Zone)
-	capacity := p.zoneCapacity()
+	capacity := liveCapacity(p.Cache.Policy.Layout.Table(), p.Members())
 	p.excess = make(map[*disk.Dir]string)
-	for d, need := range p.shares(ctx) {
+	for d, need := range p.needs {
 		switch room := p.emptyRoom(d).Free; {
 		case pinned > capacity:
 			p.excess[d] = fmt.Sprintf("they need %s, and the zone's nodes have %s", size(pinned), size(capacity))
@@ -172,11 +176,12 @@ func (p *pass) findExcess(ctx context.Context) {
 	}
 }
 
-// zoneCapacity returns the bytes that the owners in this zone can store.
-func (p *pass) zoneCapacity() (bytes int64) {
-	table := p.Cache.Policy.Layout.Table()
-	for _, m := range p.Members() {
-		if table.Member(m.ID) != nil && !m.NoOwner && !m.Draining {
+// liveCapacity returns the bytes that the live owners in a zone's table can store. Nodes that fail together leave the
+// table one by one, and the pins must not seem to fit meanwhile.
+func liveCapacity(table *ring.Table, members []member.Member) (bytes int64) {
+	for _, m := range members {
+		inRing := table.Member(m.ID)
+		if inRing != nil && dataset.Alive(inRing) && !m.NoOwner && !m.Draining {
 			bytes += m.CapacityBytes
 		}
 	}
@@ -212,6 +217,7 @@ func (p *pass) shares(ctx context.Context) map[*disk.Dir]disk.Amount {
 func (p *pass) fetch(ctx context.Context, pin dataset.Pin, items []pull.Item) error {
 	var stop error
 	clear(p.hasVictims)
+	p.findExcess() // a pass may take hours, during which the zone can shrink
 	err := p.Pull.Reload(ctx, items, p.cause, func(progress pull.Progress) {
 		p.RestoredBytes.Add(progress.FetchedBytes)
 		for _, result := range progress.Results {

@@ -1,0 +1,25 @@
+package pinstore
+
+import (
+	"testing"
+
+	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/ring"
+)
+
+func TestFailedNodesOfferPinsNoCapacity(t *testing.T) {
+	table, err := ring.Build(nil, []ring.Member{{ID: "alive"}, {ID: "failed", State: ring.Restarting}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	var members []member.Member
+	for id, bytes := range map[string]int64{"alive": 1, "failed": 10, "in another zone": 100} {
+		var m member.Member
+		m.ID = id
+		m.CapacityBytes = bytes
+		members = append(members, m)
+	}
+	if got := liveCapacity(table, members); got != 1 {
+		t.Errorf("the capacity is %d bytes, want only that of the live member", got)
+	}
+}
