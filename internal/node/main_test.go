@@ -245,9 +245,15 @@ func awaitMembers(t *testing.T, all ...*running) {
 // until polls until ok returns true.
 func until(t *testing.T, what string, ok func() bool) {
 	t.Helper()
+	untilWithin(t, 30*time.Second, what, ok)
+}
+
+// untilWithin is like until, with the given timeout.
+func untilWithin(t *testing.T, timeout time.Duration, what string, ok func() bool) {
+	t.Helper()
 	tick := time.NewTicker(5 * time.Millisecond)
 	defer tick.Stop()
-	for end := time.Now().Add(30 * time.Second); !ok(); <-tick.C {
+	for end := time.Now().Add(timeout); !ok(); <-tick.C {
 		if time.Now().After(end) {
 			t.Fatalf("timed out waiting until %s", what)
 		}

@@ -101,9 +101,12 @@ func (r *running) readMounted(t *testing.T, o *s3test.Server, count int) {
 	until(t, "the files are written", func() bool { return r.cache.Stats().OpenObjects.Load() == 0 })
 }
 
+// reloadTimeout allows for the pause after a reload, which lasts ten times as long as the reload itself.
+const reloadTimeout = 3 * time.Minute
+
 func (r *running) awaitGap(t *testing.T, want pull.Reason) {
 	t.Helper()
-	until(t, "a reload ends with "+string(want), func() bool {
+	untilWithin(t, reloadTimeout, "a reload ends with "+string(want), func() bool {
 		gap := r.restorer.Gap()
 		return gap != nil && gap.Reason == want
 	})
@@ -111,8 +114,8 @@ func (r *running) awaitGap(t *testing.T, want pull.Reason) {
 
 func (r *running) awaitPin(t *testing.T, source string) {
 	t.Helper()
-	until(t, "the reload has ended", func() bool { return r.restorer.Gap() == nil })
-	until(t, "the pin is complete", func() bool {
+	untilWithin(t, reloadTimeout, "the reload has ended", func() bool { return r.restorer.Gap() == nil })
+	untilWithin(t, reloadTimeout, "the pin is complete", func() bool {
 		return len(r.apply(t, warm.Check, &warm.Target{Sources: []string{source}}).MissingCounts) == 0
 	})
 }
@@ -139,7 +142,9 @@ func TestPinsThatNoLongerFitSpareDataInUse(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.awaitGap(t, pull.NoSpace)
-	until(t, "the pin has replaced the unused data", func() bool { return n.bytesOnDisk(t, below("idle/")) == 0 })
+	untilWithin(t, reloadTimeout, "the pin has replaced the unused data", func() bool {
+		return n.bytesOnDisk(t, below("idle/")) == 0
+	})
 	if now := n.bytesOnDisk(t, isMounted); now < mounted {
 		t.Errorf("%d of %d mounted bytes remain", now, mounted)
 	}
