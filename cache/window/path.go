@@ -57,7 +57,16 @@ func (w *Window) distantRequests() int64 {
 		return 0
 	}
 	arriving := int64(w.meanRate * maxDistantTime.Seconds())
-	return min(maxDistantRequests, arriving/int64(w.uncached.bodyBlocks()))
+	return min(w.distantLimit(), arriving/int64(w.uncached.bodyBlocks()))
+}
+
+// distantLimit bounds distantRequests. While some responses are fast, the link has room for twice as many, and new
+// connections that are still slow then cannot take every place.
+func (w *Window) distantLimit() int64 {
+	if w.uncached.split {
+		return maxDistantRequests
+	}
+	return 2 * maxDistantRequests
 }
 
 // maxDistantBlocks bounds the ordinary window for a distant bucket, whose samples mislead it in two ways. A round may
@@ -73,13 +82,13 @@ func (w *Window) maxDistantBlocks() float64 {
 
 // distantTurns is like distantRequests for a broadcast. Its chunks are not split, so it takes twice as many to bridge a
 // slow one.
-func (w *Window) distantTurns() int64 { return 2 * w.distantRequests() }
+func (w *Window) distantTurns() int64 { return min(maxTurns, 2*w.distantRequests()) }
 
 // MaxBlocks is like [Window.Blocks], but allows for a distant bucket. The minimum for that is divided among the given
 // number of the node's windows, which must be positive. The excess is only for work that is already queued, so a caller
 // that decides how much to queue, or how much memory to borrow, uses Blocks.
 func (w *Window) MaxBlocks(distantWindows int64) int64 {
-	requests := min(w.distantRequests(), maxDistantRequests/distantWindows)
+	requests := min(w.distantRequests(), w.distantLimit()/distantWindows)
 	return max(w.Blocks(), requests*w.Charge(w.uncached.maxBlocks))
 }
 

@@ -300,7 +300,7 @@ func TestOnlyAFreeDistantPathGetsMoreRequests(t *testing.T) {
 		link float64
 		want int64
 	}{
-		{objstore.Path{RoundTrip: far}, 100e6, maxDistantRequests},
+		{objstore.Path{RoundTrip: far}, 100e6, 2 * maxDistantRequests},
 		{objstore.Path{RoundTrip: far}, 0.5e6, 0},
 		{objstore.Path{RoundTrip: far, Queue: time.Second}, 100e6, 0},
 		{objstore.Path{RoundTrip: far, Throttled: true}, 100e6, 0},
@@ -312,12 +312,12 @@ func TestOnlyAFreeDistantPathGetsMoreRequests(t *testing.T) {
 		if got := s.distantRequests(); max(got, MinRequests) != max(tt.want, MinRequests) {
 			t.Errorf("%+v: %d requests", tt, got)
 		}
-		if got := s.MaxBlocks(maxDistantRequests); got != s.Blocks() {
+		if got := s.MaxBlocks(2 * maxDistantRequests); got != s.Blocks() {
 			t.Errorf("%+v: %d blocks for each of many windows, want %d", tt, got, s.Blocks())
 		}
 		relayed := s.Open(s.now, true)
 		s.Observe(&relayed, s.now, chunk.Block{Data: data, Route: chunk.RouteRelay, Relays: 2})
-		if got, want := s.Conditions(s.now).RelayTurns, 2*tt.want; got < want {
+		if got, want := s.Conditions(s.now).RelayTurns, tt.want; got < want {
 			t.Errorf("%+v: %d chunks of a broadcast, want %d", tt, got, want)
 		}
 	}
