@@ -1,7 +1,6 @@
 package writable
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"syscall"
@@ -56,8 +55,14 @@ func (o objectWriter) replace(
 		}
 		current, findErr := o.findObject(ctx, target.Key)
 		current.Key = target.Key
-		if findErr != nil || o.cfg.sameVersion(current.ETag, target.ETag) {
-			return info, cmp.Or(findErr, err)
+		if findErr != nil {
+			return info, findErr
+		}
+		if o.cfg.sameVersion(current.ETag, target.ETag) {
+			if errors.Is(err, ErrPendingChange) {
+				continue // the other mount has stored the same content
+			}
+			return info, err // the conflict was not about target
 		}
 		if !rule(current.Info, time.Since(start)-pause) {
 			return info, err

@@ -2,8 +2,12 @@ package writable_test
 
 import (
 	"context"
+	"errors"
 	"os"
 	"testing"
+
+	"github.com/shardwell/shardwell/fuse/writable"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // Another writer stores "rival" while the file is open.
@@ -61,4 +65,25 @@ func TestCloseOutlastsSeveralRivals(t *testing.T) {
 	})
 	m.ok(m.python(`with open("f", "w") as f: f.write("mine")`).Run())
 	m.wantStored("f", "mine")
+}
+
+// The rival's change is pending during the first store. By the next lookup, its upload has restored the old version.
+func TestRivalWithTheSameContentIsNoConflict(t *testing.T) {
+	for name, program := range map[string]string{
+		"close":  `with open("f", "w") as f: f.write("mine")`,
+		"rename": `f = open("new", "w"); f.write("mine"); f.flush(); os.rename("new", "f"); f.close()`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			m := newMount(t)
+			m.ok(os.WriteFile(m.origin+"f", []byte("old"), 0o644))
+			m.setFault(func(context.Context) error {
+				if m.stores.Load() > 2 { // the kernel repeats a rename once after ESTALE
+					return nil
+				}
+				return errors.Join(objstore.ErrChanged, writable.ErrPendingChange)
+			})
+			m.ok(m.python("import os\n" + program).Run())
+			m.wantStored("f", "mine")
+		})
+	}
 }

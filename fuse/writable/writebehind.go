@@ -3,6 +3,7 @@ package writable
 import (
 	"cmp"
 	"context"
+	"errors"
 	"slices"
 	"sync"
 	"syscall"
@@ -21,6 +22,11 @@ const (
 	// DiscardXattr triggers [WriteBehind.Discard] when a process sets it on the root directory.
 	DiscardXattr = "user.shardwell.discard"
 )
+
+// ErrPendingChange accompanies an [objstore.ErrChanged] of a [WriteBehind] backend if the name to be overwritten has a
+// change that awaits upload. The name can have the expected version again afterwards, because an ETag is usually a hash
+// of the content.
+var ErrPendingChange = errors.New("another change awaits upload")
 
 // Progress describes the changes that have been acknowledged but have not yet reached the origin. It covers the changes
 // made on all nodes.

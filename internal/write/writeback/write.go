@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/internal/write/blobstore"
 	"github.com/shardwell/shardwell/internal/write/journal"
@@ -175,6 +176,9 @@ func (c *Client) replace(
 	ctx context.Context, v *journal.View, kind journal.Kind, key, previous string,
 ) (journal.Op, error) {
 	old, err := c.expect(ctx, v, key, previous)
+	if errors.Is(err, errStale) && v.LastPending(key) != nil {
+		err = fmt.Errorf("%w: %w", err, writable.ErrPendingChange)
+	}
 	if err == nil && old.ETag == "" && !c.link.Bucket.IsObjectStore() { // a directory would block the upload
 		var page objstore.Page
 		page, _, err = c.List(ctx, objstore.Query{}, objstore.ListRequest{Prefix: key, Delimiter: "/"})

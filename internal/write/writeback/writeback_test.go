@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/internal/write/blobstore"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/objstore"
@@ -97,6 +98,7 @@ func TestScenarios(t *testing.T) {
 		"lost-upload": testLostUpload, "job-ends": testJobEnds, "old-directory": testOldDirectory,
 		"overwrites": testOverwrites, "slow-save": testSlowSave, "failed-disk": testDrainWithFailedDisk,
 		"new-node-id": testNewNodeID, "missing-source": testMissingSource, "read-after-rename": testReadAfterRename,
+		"pending-rival": testPendingRival,
 	} {
 		t.Run(name, func(t *testing.T) { withCluster(t, 3, 1, func(c *cluster) { test(c, c.mount(0)) }) })
 	}
@@ -489,6 +491,24 @@ func testConflict(c *cluster, _ mount) {
 		c.Fatalf("%d writers succeeded", len(winners))
 	}
 	c.want("f", <-winners)
+}
+
+// A conflict says whether the rival's change is pending, because only then can waiting for it restore the version.
+func testPendingRival(c *cluster, m mount) {
+	c.ok(m.save("f", "old"))
+	c.want("f", "old")
+	old, err := m.lookup("f")
+	c.ok(err)
+	c.block()
+	c.ok(c.mount(1).save("f", "rival"))
+	_, err = m.overwrite(old, "mine")
+	c.fails(err, writable.ErrPendingChange)
+	c.want("f", "rival")
+	_, err = m.overwrite(old, "mine")
+	c.fails(err, objstore.ErrChanged)
+	if errors.Is(err, writable.ErrPendingChange) {
+		c.Errorf("error = %v after the upload, which would make the writer try again forever", err)
+	}
 }
 
 // A save may take longer than the journal's window, while other nodes advance its clock.
