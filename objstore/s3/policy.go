@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"strings"
 
+	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/encrypt"
 
 	"github.com/shardwell/shardwell/objstore"
@@ -30,6 +31,22 @@ func (w *Writer) EncryptedLike(ctx context.Context, version objstore.Info) (objs
 		return w, nil
 	}
 	return w.Encrypted(src.KMS), nil
+}
+
+// LacksEncryption implements [objstore.EncryptionComparer]. S3 reports a KMS key by its ARN, which ends in the key's
+// ID. A key that was requested by its alias cannot be compared.
+func (w *Writer) LacksEncryption(ctx context.Context, key string) (bool, error) {
+	r := w.requests
+	if r.encryption.Algorithm == "" || r.store.unencrypted.Load() {
+		return false, nil
+	}
+	x, err := r.call(ctx, r.store.statCall(key, "", new(minio.ObjectInfo)))
+	if err != nil {
+		return false, r.store.fail(objstore.OpHead, key, err)
+	}
+	isAlias := strings.Contains(r.encryption.KeyID, "alias/")
+	hasKey := isAlias || strings.HasSuffix(x.header.Get(encrypt.SseKmsKeyID), r.encryption.KeyID)
+	return x.header.Get(encrypt.SseGenericHeader) != r.encryption.Algorithm || !hasKey, nil
 }
 
 // parseKMS returns the encryption in a response if that uses a KMS key, and otherwise the zero value.

@@ -2,6 +2,7 @@ package writeback
 
 import (
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/shardwell/shardwell/internal/write/journal"
@@ -34,8 +35,31 @@ func (s *Service) ignoresEncryption(leader string, change journal.Change) bool {
 
 // predatesEncryption reports whether node is another member whose version ignores the encryption in an operation.
 func (s *Service) predatesEncryption(node string) bool {
-	isOld := func(m member.Member) bool { return m.ID == node && m.Protocol < peer.ProtocolRecordedEncryption }
-	return node != s.self && slices.ContainsFunc(s.cfg.Members(), isOld)
+	return slices.ContainsFunc(s.cfg.Members(), func(m member.Member) bool { return m.ID == node && s.isOld(m) })
+}
+
+func (s *Service) isOld(m member.Member) bool {
+	return m.ID != s.self && m.Protocol < peer.ProtocolRecordedEncryption
+}
+
+// errMixedEncryption refuses a mount whose files a node of version 0.6 might store with another encryption.
+var errMixedEncryption = errors.New("another mount of this prefix has used a different encryption, and nodes of " +
+	"version 0.6 could apply it to the files of this one: give all mounts the same --sse, use another prefix, or " +
+	"upgrade all nodes first")
+
+// checkEncryption returns errMixedEncryption if a member ignores recorded encryptions, and the prefix is used without
+// that of w. Such a member becomes the leader if the writer crashes. The journal object has the encryption of the mount
+// that wrote it last, which is the only trace that 0.6 leaves of its setting.
+func (s *Service) checkEncryption(ctx context.Context, w objstore.Publisher, prefix string) error {
+	comparer, ok := w.(objstore.EncryptionComparer)
+	if !ok || !slices.ContainsFunc(s.cfg.Members(), s.isOld) {
+		return nil
+	}
+	lacks, err := comparer.LacksEncryption(ctx, prefix+objstore.JournalName)
+	if lacks {
+		return errMixedEncryption
+	}
+	return err
 }
 
 // uploaders returns the nodes that may upload op, in order of preference. The last one is this node.

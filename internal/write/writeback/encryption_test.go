@@ -106,6 +106,27 @@ func TestLeaderWithoutTheKeyHandsOver(t *testing.T) {
 	})
 }
 
+func TestOtherEncryptionIsRefusedBesideAnOldNode(t *testing.T) {
+	withCluster(t, 2, 1, func(c *cluster) {
+		a := access("job", prefix)
+		c.bucket.encryptions.Store(prefix+objstore.JournalName, encryptions[1])
+		for _, tt := range []struct {
+			protocol   uint8
+			encryption objstore.Encryption
+			want       error
+		}{
+			{peer.ProtocolRecordedEncryption, encryptions[2], nil},
+			{peer.ProtocolRecordedEncryption - 1, encryptions[1], nil},
+			{peer.ProtocolRecordedEncryption - 1, encryptions[2], errMixedEncryption},
+		} {
+			c.setProtocol(0, tt.protocol)
+			a.Encryption = tt.encryption
+			_, err := c.proc(1).Format(c.Context(), a)
+			c.fails(err, tt.want)
+		}
+	})
+}
+
 func TestOldLeaderGetsNoEncryptedChange(t *testing.T) {
 	for _, e := range encryptions {
 		withCluster(t, 2, 1, func(c *cluster) {
