@@ -85,6 +85,7 @@ type Client struct {
 	transport *http.Transport
 	ctx       context.Context // of calls without a body; canceled by Close
 	cancel    func()
+	losses    lossFilter
 }
 
 // NewClient returns a Client. The caller must close it.
@@ -143,6 +144,7 @@ func (c *Client) Fetch(parent context.Context, to Target, req Request, deliver c
 	w := watch(parent, c.blockTimeout(&req))
 	defer w.end()
 	ctx := httptrace.WithClientTrace(w.ctx, &httptrace.ClientTrace{
+		GotConn: c.losses.check,
 		Got1xxResponse: func(int, textproto.MIMEHeader) error {
 			req.OnActivity()
 			return nil

@@ -3,11 +3,9 @@ package httpio
 import (
 	"net"
 	"net/http"
-	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
+	"github.com/shardwell/shardwell/base/tcpinfo"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -21,8 +19,11 @@ func (t *Transport) observePath(req *http.Request, conn net.Conn, response time.
 		sample.Smoothed = max(0, response-serverTime)
 		sample.Shortest = sample.Smoothed
 	} else {
-		info := tcpInfo(conn)
-		if info == nil {
+		if session, ok := conn.(tlsConn); ok {
+			conn = session.Conn
+		}
+		info := tcpinfo.Of(conn)
+		if info == nil || info.Rtt == 0 {
 			return
 		}
 		sample.Smoothed = time.Duration(info.Rtt) * time.Microsecond
@@ -37,26 +38,4 @@ func (t *Transport) usesProxy(req *http.Request) bool {
 	}
 	proxy, _ := t.Proxy(req) // an error would have failed the request
 	return proxy != nil
-}
-
-// tcpInfo returns the kernel's measurements of conn, or nil if there are none; see tcp(7).
-func tcpInfo(conn net.Conn) (info *unix.TCPInfo) {
-	if session, ok := conn.(tlsConn); ok {
-		conn = session.Conn
-	}
-	socket, ok := conn.(syscall.Conn)
-	if !ok {
-		return nil
-	}
-	raw, err := socket.SyscallConn()
-	if err != nil {
-		return nil
-	}
-	_ = raw.Control(func(fd uintptr) { // fails if the connection is closed
-		got, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
-		if err == nil && got.Rtt > 0 {
-			info = got
-		}
-	})
-	return info
 }
