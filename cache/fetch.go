@@ -251,6 +251,8 @@ type broadcaster interface {
 	// Relays returns the value for [chunk.Block.Relays] if many nodes are reading the object at once. Otherwise it
 	// returns 0.
 	Relays(chunk.ObjectID) int
+	// IsRelay reports whether this node would forward the requested blocks in a broadcast.
+	IsRelay(chunk.Request) bool
 }
 
 // deliver stores a block and publishes it. It may wait for the disk but never for a waiter.

@@ -220,3 +220,14 @@ func TestResponseOutlastsItsHeartbeats(t *testing.T) {
 		}
 	})
 }
+
+func TestEachChunkHasOneRelayInAGroup(t *testing.T) {
+	inCluster(t, 8, 16<<20, func(t *testing.T, c *cluster) {
+		for index := range uint32(16) {
+			relays := slices.DeleteFunc(c.ids(), func(id string) bool { return !c.nodes[id].peers.IsRelay(c.request(index)) })
+			if len(relays) != 1 || c.nodes[relays[0]].peers.Level(c.request(index)) > levelRoot {
+				t.Errorf("chunk %d is relayed by %v, want the node that reads from the owner", index, relays)
+			}
+		}
+	})
+}

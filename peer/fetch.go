@@ -236,50 +236,6 @@ func (f *fetch) fromOwner(ctx context.Context, m Member) error {
 	return f.request(ctx, src)
 }
 
-// fromCachedCopies requests the blocks from replicas and earlier owners, which may answer only from their caches. It
-// returns the error miss if some blocks are still missing.
-func (f *fetch) fromCachedCopies(ctx context.Context, miss error) error {
-	if f.role == roleActingOwner {
-		f.failed = append(f.failed, f.ringOwner()) // a stand-in must not ask the owner that it replaces
-	}
-	f.failed = append(f.failed, f.p.knownToLack(f.req.ID)...)
-	ids := f.replicas()
-	if f.req.OnlyIfCached && len(f.owners) > 0 {
-		ids = slices.Concat(f.owners[:1], ids)
-	}
-	attempts := len(ids) + maxEarlierOwners
-	key := f.p.cfg.Ring.KeyOfBlocks(f.req.Object, f.req.ID, f.req.Span)
-	for _, id := range slices.Concat(ids, f.p.cfg.Ring.EarlierOwners(key, nil)) {
-		if attempts == 0 || f.expired() {
-			break
-		}
-		if id == f.p.cfg.Self || id == f.req.From || slices.Contains(f.failed, id) || f.p.slowOwner(id, f.req) != nil {
-			continue
-		}
-		m, ok := f.p.acquire(id)
-		if !ok {
-			continue
-		}
-		err := f.request(ctx, source{Member: m, level: chunk.LevelOwner, onlyIfCached: true})
-		if err == nil && !f.req.OnlyIfCached {
-			f.p.stats.EarlierOwnerHits.Add(1)
-		}
-		if err == nil || isLocal(ctx, err) {
-			return err
-		}
-		f.failed = append(f.failed, id)
-		attempts--
-	}
-	return miss
-}
-
-func (f *fetch) replicas() []string {
-	if f.p.holders == nil {
-		return nil
-	}
-	return f.p.holders(f.req)
-}
-
 // A source is a member and the role in which it receives a request.
 type source struct {
 	Member

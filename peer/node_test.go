@@ -91,6 +91,7 @@ type node struct {
 	server      *Server
 	stop        func()
 	corrupt     func(*chunk.BlockRef) // modifies outgoing blocks
+	latency     time.Duration         // of each response
 	dropCorrupt bool                  // drop blocks that are reported corrupt
 	beforeSend  func(ctx context.Context, index uint32) error
 	ctx         context.Context // parent of all flights
@@ -241,6 +242,7 @@ func (n *node) store(index uint32, data []byte) {
 }
 
 func (n *node) ServeBlocks(ctx context.Context, req chunk.Request, send func(chunk.BlockRef) error) (err error) {
+	time.Sleep(n.latency)
 	var lacking error
 	leave := !req.OnlyIfCached && n.health.Unreachable(objstore.Bucket{}) // mirrors package cache
 	if leave {

@@ -150,17 +150,30 @@ func TestSlowBroadcastKeepsWholeChunks(t *testing.T) {
 // slow the responses seem. A fast link gets what it carries during an origin request.
 func TestBroadcastChunks(t *testing.T) {
 	for relays := 2; relays <= 100; relays++ {
-		slow := broadcastPath{relays: relays, rate: 1, capacity: 1}
+		rate := float64(relayTurns(relays)) / 3
+		slow := broadcastPath{relays: relays, rate: rate, meanRate: rate, capacity: 15}
 		want, _ := broadcastChunks(slow)
 		for slow.originTime = time.Millisecond; slow.originTime < time.Hour; slow.originTime *= 2 {
-			if got, ahead := broadcastChunks(slow); got != want || ahead != want {
-				t.Fatalf("%+v: %d chunks and %d ahead, want %d", slow, got, ahead, want)
+			if got, ahead := broadcastChunks(slow); got != want || ahead != want+spareTurns(relays) {
+				t.Fatalf("%+v: %d chunks and %d ahead, want %d and one more turn of each relay", slow, got, ahead, want)
 			}
 		}
 		fast := broadcastPath{relays: relays, rate: 1500, capacity: 1500, originTime: time.Second / 2}
 		if got, ahead := broadcastChunks(fast); got != 750 || ahead != 1500 {
 			t.Fatalf("%+v: %d chunks and %d ahead, want 750 and 1500", fast, got, ahead)
 		}
+	}
+}
+
+// At 1 Gbit/s, a chunk waits two seconds behind the others, and arrives in bursts. Only a distant origin explains that.
+func TestBroadcastDoesNotMistakeItsQueueForTheOrigin(t *testing.T) {
+	p := broadcastPath{relays: 31, rate: 30, meanRate: 15, capacity: 15, originTime: 4 * time.Second}
+	if got, _ := broadcastChunks(p); got != maxTurns {
+		t.Errorf("%d chunks in flight, want %d", got, maxTurns)
+	}
+	p.minChunks = maxTurns
+	if got, _ := broadcastChunks(p); got != 120 {
+		t.Errorf("%d chunks in flight from a distant origin, want 120", got)
 	}
 }
 

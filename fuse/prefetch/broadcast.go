@@ -33,3 +33,16 @@ func (r *Reader) watchForBroadcast(s *stream) {
 		r.broadcastCheck.Reset(broadcastCheckInterval)
 	})
 }
+
+// A relayFile is a [File] that can prefetch just those chunks of a range that this node forwards to others.
+type relayFile interface {
+	PrefetchRelayed(off, n int64)
+}
+
+// relayedSpan returns the range in which this node fetches the chunks that it relays. A relay cannot forward a chunk
+// faster than it arrives, which is slow over two full links. The range therefore exceeds the least lookahead of the
+// other readers, so that the chunk has arrived when they ask for it.
+func (p position) relayedSpan() span {
+	distance := p.path.RelayTurns * p.path.RequestBytes * 3 / 2
+	return between(p.off, min(p.size, p.stream.next+min(distance, p.limit)))
+}

@@ -22,6 +22,20 @@ func TestBlockedReaderJoinsABroadcast(t *testing.T) {
 	})
 }
 
+func TestRelayFetchesBeyondTheLookahead(t *testing.T) {
+	for _, relayed := range []int64{0, block} {
+		synctest.Test(t, func(t *testing.T) {
+			f := (&fakeFile{size: 1024 * mib, relayed: relayed}).open(t, Auto, "model.pt")
+			f.reader.group.Bytes = f.size
+			f.read(0, 12*mib)
+			lead := f.toRelay.off + f.toRelay.n - int64(len(f.fetched))*block
+			if got, want := lead >= 15*stepBytes, relayed > 0; got != want {
+				t.Errorf("after %d relayed bytes, the relay is %d MiB ahead", relayed, lead/mib)
+			}
+		})
+	}
+}
+
 // The links could carry 128 requests ahead of the reader. A slow reader gets only the 32 that keep the relays busy.
 func TestBroadcastLookaheadFollowsTheReader(t *testing.T) {
 	for pause, wantMiB := range map[time.Duration]int64{0: 1024, 100 * time.Millisecond: 256} {

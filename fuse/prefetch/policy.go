@@ -87,6 +87,7 @@ type position struct {
 type lookahead struct {
 	local    span  // to fetch to this node; it may include the latest read, so that one request serves both
 	atOwners span  // to fetch only as far as its owners
+	relayed  span  // to fetch only if this node relays it
 	end      int64 // offset that the two reach together
 	overrun  int64 // bytes to fetch of the following files
 	validFor int64 // bytes that the stream may advance before the next decision
@@ -199,6 +200,9 @@ func (p position) paced(g guess) lookahead {
 	l := lookahead{end: near, validFor: min(distance, p.consumed()) / 16}
 	if near > s.next {
 		l.local = between(p.off, near)
+	}
+	if near > s.next && p.isBroadcast() {
+		l.relayed = p.relayedSpan()
 	}
 	if viaOwners || g.likely < min(g.possible, distance+c.RequestBytes) {
 		l.end = min(p.size, s.reach(distance, g.possible, c))

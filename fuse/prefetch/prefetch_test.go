@@ -32,6 +32,7 @@ type fakeFile struct {
 	hang            bool           // ReadAt blocks until canceled
 	fetched, needed map[int64]bool // by block
 	canceled        span
+	toRelay         span // of the latest PrefetchRelayed
 	misses          int
 	prefetches      int // calls that added a block
 	relayed         int64
@@ -63,7 +64,8 @@ func (f *fakeFile) Prefetch(off, n int64) {
 	}
 }
 
-func (f *fakeFile) CancelPrefetch(off, n int64) { f.canceled = span{off: off, n: n} }
+func (f *fakeFile) PrefetchRelayed(off, n int64) { f.toRelay = span{off: off, n: n} }
+func (f *fakeFile) CancelPrefetch(off, n int64)  { f.canceled = span{off: off, n: n} }
 
 func (f *fakeFile) FetchAhead(context.Context, int64, int64, chunk.Priority) error { return nil }
 func (f *fakeFile) OnOriginWait(func(int64, time.Time))                            {}

@@ -186,14 +186,15 @@ type scaledFile struct {
 
 var _ prefetch.CapableFile = scaledFile{}
 
-func (f scaledFile) Prefetch(off, n int64)       { f.file.Prefetch(off/f.scale, n/f.scale) }
-func (f scaledFile) CancelPrefetch(off, n int64) { f.file.CancelPrefetch(off/f.scale, n/f.scale) }
-func (f scaledFile) CachedBytes() int64          { return f.file.CachedBytes() * f.scale }
-func (f scaledFile) IsComplete() bool            { return f.file.IsComplete() }
-func (f scaledFile) Has(off, n int64) bool       { return f.file.Has(off/f.scale, n/f.scale) }
-func (f scaledFile) ReadOnce()                   { f.file.ReadOnce() }
-func (f scaledFile) StoreOnSecondRead()          { f.file.StoreOnSecondRead() }
-func (f scaledFile) Close()                      { f.file.Close() }
+func (f scaledFile) PrefetchRelayed(off, n int64) { f.file.PrefetchRelayed(off/f.scale, n/f.scale) }
+func (f scaledFile) Prefetch(off, n int64)        { f.file.Prefetch(off/f.scale, n/f.scale) }
+func (f scaledFile) CancelPrefetch(off, n int64)  { f.file.CancelPrefetch(off/f.scale, n/f.scale) }
+func (f scaledFile) CachedBytes() int64           { return f.file.CachedBytes() * f.scale }
+func (f scaledFile) IsComplete() bool             { return f.file.IsComplete() }
+func (f scaledFile) Has(off, n int64) bool        { return f.file.Has(off/f.scale, n/f.scale) }
+func (f scaledFile) ReadOnce()                    { f.file.ReadOnce() }
+func (f scaledFile) StoreOnSecondRead()           { f.file.StoreOnSecondRead() }
+func (f scaledFile) Close()                       { f.file.Close() }
 
 func (f scaledFile) FetchAhead(ctx context.Context, off, n int64, priority chunk.Priority) error {
 	return f.file.FetchAhead(ctx, off/f.scale, n/f.scale, priority)
