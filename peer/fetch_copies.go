@@ -1,6 +1,7 @@
 package peer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -99,7 +100,7 @@ func (f *fetch) raceHolders(ctx context.Context, ids []string) (others []string,
 		requests.Go(func() { errs[i] = rival.request(ctx, cacheOf(m)) })
 	}
 	requests.Wait()
-	err = chunk.ErrNotCached
+	err = cmp.Or(ctx.Err(), chunk.ErrNotCached)
 	for i, id := range ids {
 		switch {
 		case &rivals[i] == winner.Load():

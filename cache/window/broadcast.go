@@ -10,11 +10,11 @@ const (
 	// maxTurnsTime limits the transfer time of the chunks in flight, so that on a very slow link they still arrive
 	// within the timeouts of peer requests.
 	maxTurnsTime = time.Minute
-	// maxOriginTime bounds the allowance for the origin.
+	// maxOriginTime bounds the allowance for the origin. A broadcast fills the links, which slows every
+	// response. Without a bound, that would enlarge the window and slow them further.
 	maxOriginTime = 4 * time.Second
-	// maxNearOriginTime is the most that an origin in the same region should need: S3 at 25 MB/s after 100 ms gets just
-	// less. Slower responses have probably waited in the broadcast's own queues, which more requests would only lengthen.
-	maxNearOriginTime = 1500 * time.Millisecond
+	// maxCongestedTime is the bound while that is known to happen. It is enough for S3 at 25 MB/s per response.
+	maxCongestedTime = 1500 * time.Millisecond
 )
 
 // A broadcastPath is what a node knows about the way of a broadcast's chunks.
@@ -25,6 +25,7 @@ type broadcastPath struct {
 	meanRate   float64       // the same on average
 	capacity   float64       // chunks per second that the link could carry
 	originTime time.Duration // that a chunk may take to reach its owner
+	congested  bool          // see Window.wasCongested
 }
 
 // relayTurns returns how many chunks in flight keep the links of all relays busy.
@@ -40,8 +41,8 @@ func broadcastChunks(p broadcastPath) (inFlight, ahead int64) {
 	turns := min(relayTurns(p.relays), max(MinRequests, int64(p.capacity*maxTurnsTime.Seconds())))
 	turns = max(turns, p.minChunks)
 	arriving := int64(p.rate * min(p.originTime, maxOriginTime).Seconds())
-	if p.originTime > maxNearOriginTime && p.minChunks == 0 {
-		arriving = int64(p.meanRate * maxNearOriginTime.Seconds()) // queues also cause bursts, which inflate p.rate
+	if p.congested { // queues also cause bursts, which inflate p.rate
+		arriving = min(arriving, int64(p.meanRate*maxCongestedTime.Seconds()))
 	}
 	return max(turns, arriving), max(turns+spareTurns(p.relays), 2*arriving)
 }

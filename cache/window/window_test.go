@@ -150,8 +150,7 @@ func TestSlowBroadcastKeepsWholeChunks(t *testing.T) {
 // slow the responses seem. A fast link gets what it carries during an origin request.
 func TestBroadcastChunks(t *testing.T) {
 	for relays := 2; relays <= 100; relays++ {
-		rate := float64(relayTurns(relays)) / 3
-		slow := broadcastPath{relays: relays, rate: rate, meanRate: rate, capacity: 15}
+		slow := broadcastPath{relays: relays, rate: 0.75, capacity: 1}
 		want, _ := broadcastChunks(slow)
 		for slow.originTime = time.Millisecond; slow.originTime < time.Hour; slow.originTime *= 2 {
 			if got, ahead := broadcastChunks(slow); got != want || ahead != want+spareTurns(relays) {
@@ -165,15 +164,15 @@ func TestBroadcastChunks(t *testing.T) {
 	}
 }
 
-// At 1 Gbit/s, a chunk waits two seconds behind the others, and arrives in bursts. Only a distant origin explains that.
+// At 1 Gbit/s, a chunk waits two seconds behind the others, and arrives in bursts. On free links, the origin is that slow.
 func TestBroadcastDoesNotMistakeItsQueueForTheOrigin(t *testing.T) {
-	p := broadcastPath{relays: 31, rate: 30, meanRate: 15, capacity: 15, originTime: 4 * time.Second}
+	p := broadcastPath{relays: 31, rate: 30, meanRate: 15, capacity: 15, originTime: 4 * time.Second, congested: true}
 	if got, _ := broadcastChunks(p); got != maxTurns {
 		t.Errorf("%d chunks in flight, want %d", got, maxTurns)
 	}
-	p.minChunks = maxTurns
+	p.congested = false
 	if got, _ := broadcastChunks(p); got != 120 {
-		t.Errorf("%d chunks in flight from a distant origin, want 120", got)
+		t.Errorf("%d chunks in flight from a slow origin, want 120", got)
 	}
 }
 

@@ -107,6 +107,20 @@ func TestSlowNodeDelaysOnlyItself(t *testing.T) {
 	})
 }
 
+// A chunk takes four seconds although the links are idle, so the window must grow far beyond one turn of the relays.
+func TestBroadcastFromSlowResponses(t *testing.T) {
+	shorttest.Skip(t)
+	opts := gpuCluster(4)
+	opts.chunkBlocks = chunkBlocks
+	opts.linkRate = 25e9 / 8
+	opts.streamRate = 2e6
+	simulate(t, opts, func(c *cluster) {
+		if took := slices.Max(c.read(c.nodes, c.put("model", 1, 2*gib)...)); took > 30*time.Second {
+			t.Errorf("the restore took %v", took)
+		}
+	})
+}
+
 // The link carries more during an origin request than fits in memory, and more than the disk can write.
 func TestSlowDisksDoNotLimitARestore(t *testing.T) {
 	shorttest.Skip(t)

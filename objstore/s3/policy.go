@@ -44,10 +44,14 @@ func (w *Writer) LacksEncryption(ctx context.Context, key string) (bool, error) 
 	if err != nil {
 		return false, r.store.fail(objstore.OpHead, key, err)
 	}
-	isAlias := strings.Contains(r.encryption.KeyID, "alias/")
-	hasKey := isAlias || strings.HasSuffix(x.header.Get(encrypt.SseKmsKeyID), r.encryption.KeyID)
+	wanted := r.encryption.KeyID
+	isAnyKey := wanted == "" || strings.Contains(wanted, "alias/")
+	hasKey := isAnyKey || keyName(x.header.Get(encrypt.SseKmsKeyID)) == keyName(wanted)
 	return x.header.Get(encrypt.SseGenericHeader) != r.encryption.Algorithm || !hasKey, nil
 }
+
+// keyName returns the last part of a KMS key's ARN, or a name that is not an ARN.
+func keyName(id string) string { return id[strings.LastIndexAny(id, ":/")+1:] }
 
 // parseKMS returns the encryption in a response if that uses a KMS key, and otherwise the zero value.
 func parseKMS(h http.Header) objstore.Encryption {

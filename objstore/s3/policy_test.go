@@ -211,7 +211,7 @@ func TestLacksEncryption(t *testing.T) {
 		{kms(arn), kms(arn), false},
 		{kms(arn), kms("1234"), false},
 		{kms(arn), kms("alias/team"), false},
-		{kms(arn), kms("5678"), true},
+		{kms(arn), kms("234"), true},
 	} {
 		f := serve(t, func(_ int, w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("ETag", `"v1"`)

@@ -103,6 +103,7 @@ func NewClient(cfg ClientConfig) *Client {
 		cfg:    cfg,
 		ctx:    ctx,
 		cancel: cancel,
+		losses: lossFilter{measure: socketInfo},
 		transport: &http.Transport{
 			DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {
 				return queue.dial(ctx, addr, connect)

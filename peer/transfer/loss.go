@@ -26,9 +26,9 @@ const (
 // choose among equal paths by a hash of the addresses and ports (ECMP, RFC 2992), so a new connection probably avoids a
 // faulty cable. If many connections lose packets, new ones would only add handshakes to the congestion.
 //
-// The zero value is ready to use, and is safe for concurrent use.
+// It is safe for concurrent use.
 type lossFilter struct {
-	measure func(net.Conn) *unix.TCPInfo // replaces the kernel in tests
+	measure func(net.Conn) *unix.TCPInfo // socketInfo, except in tests
 
 	mu         sync.Mutex
 	lossyShare float64 // moving average over the requests that reused a connection
@@ -40,11 +40,7 @@ func (f *lossFilter) check(got httptrace.GotConnInfo) {
 	if !got.Reused {
 		return
 	}
-	measure := f.measure
-	if measure == nil {
-		measure = socketInfo
-	}
-	if info := measure(got.Conn); info != nil && f.rejects(info.Data_segs_in, info.Rcv_ooopack) {
+	if info := f.measure(got.Conn); info != nil && f.rejects(info.Data_segs_in, info.Rcv_ooopack) {
 		got.Conn.Close()
 	}
 }
