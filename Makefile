@@ -421,7 +421,7 @@ bench-scale: e2e-setup ## Large clusters in virtual time, then real ones; NODES=
 
 # The files groups need no frameworks. Neither do the datacenter groups, of which one round takes about an hour.
 SLOWED = $(filter datacenter% slowed%,$(RUN))
-bench: e2e-setup ## Other groups: RUN=broadcast, checkpoint, datacenter, distant, faults, files, records, rivals, sizing, slowedFaults or training (needs micromamba)
+bench: e2e-setup ## Other groups: RUN=broadcast, checkpoint, datacenter, distant, faults, files, records, rivals, sizing, slowed or training (needs micromamba)
 	$(if $(SLOWED)$(filter files%,$(RUN)),,./e2e/frameworks/setup && ./e2e/baselines/setup)
 	$(BENCH) '^$(or $(RUN),$(error RUN must name a benchmark group, such as RUN=broadcast))'
 	$(if $(filter files,$(RUN)),go -C fuse/namespace test -timeout 120m -run TestEpochBills -full-size)

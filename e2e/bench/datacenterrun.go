@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -21,6 +22,8 @@ const (
 	siteInterval = 200 * time.Millisecond
 	// exclusionIntervals is how many of those pass between two looks at the slow members.
 	exclusionIntervals = 25
+	// minRetransmitTimeout is Linux's default.
+	minRetransmitTimeout = 200 * time.Millisecond
 	// frameOverhead is the size of a full Ethernet frame divided by that of its TCP payload.
 	frameOverhead = (cage.JumboMTU + 14.0) / (cage.JumboMTU - 52)
 )
@@ -31,7 +34,9 @@ type siteShape struct {
 	gbit          float64
 	memory        string
 	slow          int
-	gib           float64 // for each node
+	gib           float64       // for each node
+	switchKiB     int           // buffer of each switch port; 0 for a queue of 1 ms at both ends of a link
+	rto           time.Duration // TCP's least retransmission timeout; 0 for minRetransmitTimeout
 
 	preload   bool // the setup reads that much data
 	sickDrive bool // from faultStart, the drive of the last node has a tenth of the link's rate
@@ -136,12 +141,13 @@ func (s *site) putShards(dir string, count int) (keys []string, err error) {
 // link returns the real limits of a healthy link.
 func (s *site) link() cage.Link {
 	return cage.Link{
-		RateMbit: int(math.Round(s.gbit * 1000 * frameOverhead / float64(s.slow))),
-		QueueMS:  int(s.clock.Real(time.Millisecond).Milliseconds()),
+		RateMbit:  int(math.Round(s.gbit * 1000 * frameOverhead / float64(s.slow))),
+		QueueMS:   int(s.clock.Real(time.Millisecond).Milliseconds()),
+		SwitchKiB: s.switchKiB,
 	}
 }
 
-// shape slows the links and the origin as much as the clock, unless it has already done so.
+// shape slows the links, TCP's timeout and the origin as much as the clock, unless it has already done so.
 func (s *site) shape() error {
 	if s.shaped {
 		return nil
@@ -157,8 +163,9 @@ func (s *site) shape() error {
 			return err
 		}
 	}
+	rto := s.clock.Real(cmp.Or(s.rto, minRetransmitTimeout))
 	for _, h := range hosts {
-		if err := h.UseLargePackets(); err != nil {
+		if err := errors.Join(h.UseLargePackets(), h.SetMinRetransmitTimeout(rto)); err != nil {
 			return err
 		}
 	}

@@ -103,9 +103,15 @@ func (h *Host) Dial(ctx context.Context, _, addr string) (net.Conn, error) {
 type Link struct {
 	RateMbit int // including headers; 0 means unlimited
 	QueueMS  int // maximum queueing delay; 0 means 50
+	// SwitchKiB, if set, replaces QueueMS. The switch then queues that much for the host, and the host drops nothing
+	// that it sends.
+	SwitchKiB int
 }
 
-const defaultQueueMS = 50
+const (
+	defaultQueueMS = 50
+	hostQueueKiB   = 64 << 10 // more than all of a host's sockets queue
+)
 
 // burstBytes is 2 ms at 500 Mbit/s. A smaller tbf burst loses throughput when timers are late.
 const burstBytes = 128 << 10
@@ -115,23 +121,25 @@ func (h *Host) Shape(l Link) error {
 	if l.QueueMS == 0 {
 		l.QueueMS = defaultQueueMS
 	}
-	for _, dev := range [][2]string{{h.NS, "eth0"}, {h.cage.bridge.NS, "p-" + h.Name}} {
-		if l.RateMbit == 0 {
-			_ = run("tc", "-n", dev[0], "qdisc", "del", "dev", dev[1], "root")
-			continue
-		}
-		if err := l.shape(dev[0], dev[1]); err != nil {
-			return err
-		}
+	sending := l
+	if l.SwitchKiB > 0 {
+		sending.SwitchKiB = hostQueueKiB
 	}
-	return nil
+	return errors.Join(sending.shape(h.NS, "eth0"), l.shape(h.cage.bridge.NS, "p-"+h.Name))
 }
 
 // shape limits the send rate of one interface.
 func (l Link) shape(ns, dev string) error {
-	return run("tc", "-n", ns, "qdisc", "replace", "dev", dev, "root", "tbf",
-		"rate", fmt.Sprintf("%dmbit", l.RateMbit), "burst", strconv.Itoa(burstBytes),
-		"latency", fmt.Sprintf("%dms", max(l.QueueMS, 1)))
+	if l.RateMbit == 0 {
+		_ = run("tc", "-n", ns, "qdisc", "del", "dev", dev, "root") // fails if there was no limit
+		return nil
+	}
+	queue := fmt.Sprintf("latency %dms", max(l.QueueMS, 1))
+	if l.SwitchKiB > 0 {
+		queue = fmt.Sprintf("limit %dkb", l.SwitchKiB)
+	}
+	return run("tc", strings.Fields(fmt.Sprintf("-n %s qdisc replace dev %s root tbf rate %dmbit burst %d %s",
+		ns, dev, l.RateMbit, burstBytes, queue))...)
 }
 
 // ShapeTo limits what an otherwise unlimited host sends to one other host.
@@ -169,8 +177,16 @@ func (h *Host) setTCP(name, value string) error {
 }
 
 // SetCongestionControl selects the algorithm, such as "bbr", with which the host's new connections send.
-func (h *Host) SetCongestionControl(algorithm string) error {
-	return ip("-n", h.NS, "route", "replace", Network, "dev", "eth0", "src", h.IP, "congctl", algorithm)
+func (h *Host) SetCongestionControl(algorithm string) error { return h.setRoute("congctl", algorithm) }
+
+// SetMinRetransmitTimeout replaces TCP's default of 200 ms, and selects CUBIC.
+func (h *Host) SetMinRetransmitTimeout(d time.Duration) error {
+	return h.setRoute("congctl", "cubic", "rto_min", fmt.Sprintf("%dms", d.Milliseconds()))
+}
+
+// setRoute replaces the options of the route to the other hosts; see ip-route(8).
+func (h *Host) setRoute(options ...string) error {
+	return ip(append([]string{"-n", h.NS, "route", "replace", Network, "dev", "eth0", "src", h.IP}, options...)...)
 }
 
 // SetLink connects or disconnects the host.

@@ -63,6 +63,7 @@ func edits(std, root string) []edit {
 		{std + "/time/time.go", "runtimeNano()-startNano", "slowed(runtimeNano())-startNano"},
 		{std + "/time/time.go", "sec, nsec, mono := runtimeNow()", "sec, nsec, mono := slowedNow()"},
 		{std + "/internal/poll/fd_poll_runtime.go", "int64(time.Until(t))", "int64(time.Real(time.Until(t)))"},
+		{std + "/net/tcpsockopt_unix.go", "roundDurationUp(d, ", "roundDurationUp(time.Stretched(d), "}, // keep-alives
 		{root + "/cache/disk/vfs.go", "osFile{os.NewFile(uintptr(fd), name)}",
 			"modelOf(osFile{os.NewFile(uintptr(fd), name)})"},
 		{root + "/cache/disk/vfs.go", "unit := int64(s.Bsize)", "modelSpace(&s)\nunit := int64(s.Bsize)"},

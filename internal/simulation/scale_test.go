@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"encoding/json"
 	"flag"
+	"fmt"
 	"os"
 	"slices"
 	"testing"
@@ -63,6 +64,9 @@ func TestScale(t *testing.T) {
 			return efficiency
 		})
 	}
+	for _, nodes := range []int{4, 8, 16, 32} {
+		measure(fmt.Sprintf("restore_group_%d_efficiency", nodes), nodes, slowedBroadcastScenario)
+	}
 	measure("restore_slow_disk_efficiency", 8, func(t *testing.T, nodes int, e evidence) float64 {
 		opts := gpuCluster(nodes)
 		opts.diskRate = 3e9
@@ -91,6 +95,22 @@ func seriesScenario(t *testing.T, opts options, e evidence) (efficiency float64)
 		efficiency = c.efficiency(c.read(c.nodes, series...), series...)
 		e["shards"] = *scaleShards
 		e["originCopies"] = c.originCopies(series...)
+	})
+	return efficiency
+}
+
+// slowedBroadcastScenario is the benchmark slowedBroadcast in e2e/bench. It returns the efficiency.
+func slowedBroadcastScenario(t *testing.T, nodes int, e evidence) (efficiency float64) {
+	opts := gpuCluster(nodes)
+	opts.chunkBlocks = chunkBlocks
+	opts.linkRate = 1e9 / 8
+	opts.memory = 512 * mib
+	opts.originLatency = 50 * time.Millisecond
+	opts.steadyOrigin = true
+	simulate(t, opts, func(c *cluster) {
+		file := c.put("model", 1, 2*gib)
+		efficiency = c.efficiency(c.read(c.nodes, file...), file...)
+		e["originCopies"] = c.originCopies(file...)
 	})
 	return efficiency
 }

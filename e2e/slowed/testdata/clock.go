@@ -44,3 +44,6 @@ func Real(d Duration) Duration {
 	before := min(d, Duration(max(0, slowFrom-runtimeNano())))
 	return before + (d-before)*Duration(slowFactor)
 }
+
+// Stretched is like Real for a timer of the kernel, which is set once and may also run after slowFrom.
+func Stretched(d Duration) Duration { return d * Duration(slowFactor) }
