@@ -3,8 +3,11 @@ package main
 import (
 	"errors"
 	"fmt"
+	"os"
 	"runtime"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 const (
@@ -21,7 +24,7 @@ func (b *bench) slowedBroadcast() error {
 	}
 	for _, nodes := range sizes {
 		shape := siteShape{
-			nodes: nodes, drives: 4, gbit: 1, memory: "512Mi", gib: 2, slow: (2*nodes + 2) / 3, switchKiB: deepSwitchKiB,
+			nodes: nodes, drives: 4, gbit: 1, memory: "512Mi", gib: 2, slow: 4*nodes/5 + 1, switchKiB: deepSwitchKiB,
 		}
 		if err := datacenterRow("dc_broadcast_efficiency", fmt.Sprint("n", nodes), shape, (*site).broadcast)(b); err != nil {
 			return err
@@ -60,14 +63,37 @@ func (s *site) broadcast() (float64, error) {
 	}
 	took, err := s.measure(func() error {
 		_, err := atOnce(s.nodes, func(i int) error {
-			runtime.LockOSThread()
-			defer runtime.UnlockOSThread()
-			return readRange(mounts[i]+"/"+key, 0, s.bytes(), make([]byte, siteCallBytes), s.pacer())
+			return s.readAndForget(mounts[i] + "/" + key)
 		})
 		return err
 	})
 	s.recordCopies(s.bytes())
 	return float64(s.bytes()) / s.linkRate() / took.Seconds(), errors.Join(err, s.recordMostSent())
+}
+
+// readAndForget reads a file, and drops it from the page cache as it goes. The copies of all nodes exceed the machine's
+// memory, and reclaiming them would take more CPU time.
+func (s *site) readAndForget(path string) error {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	fd, err := open(path)
+	if err != nil {
+		return err
+	}
+	f := os.NewFile(uintptr(fd), path)
+	defer f.Close()
+	buf := make([]byte, siteCallBytes)
+	pace := s.pacer()
+	for off := int64(0); off < s.bytes(); {
+		n, err := f.Read(buf)
+		if err != nil {
+			return fmt.Errorf("at %d: %w", off, err)
+		}
+		off += int64(n)
+		pace(n)
+		_ = unix.Fadvise(fd, 0, off, unix.FADV_DONTNEED) // only advice
+	}
+	return nil
 }
 
 // recordMostSent records what the busiest node has sent since its start, as a multiple of the data.
