@@ -157,6 +157,18 @@ func (r *results) Broadcast(name string) (b broadcast) {
 	return b
 }
 
+// A distantLoad holds the MB/s of one way to read from a distant bucket, and of boto3 in the same run.
+type distantLoad struct{ Rate, Boto3 float64 }
+
+// Distant returns the rates for a network and a way of make bench RUN=distant.
+func (r *results) Distant(network, way string) (d distantLoad) {
+	name := fmt.Sprintf("distant_%s_%s_over_boto3", network, way)
+	if _, err := fmt.Sscanf(r.Find(name).Detail, "%g / %g MB/s", &d.Rate, &d.Boto3); err != nil {
+		r.missing = errors.Join(r.missing, fmt.Errorf("read the rates of %q: %w", name, err))
+	}
+	return d
+}
+
 // WholeUtilization includes the wait for the first batch, which the measure's own value omits.
 func (r *results) WholeUtilization(name string) float64 {
 	share := r.median(name, func(e round) float64 { return e.ComputeSeconds / e.Seconds })

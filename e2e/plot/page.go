@@ -52,6 +52,15 @@ func (r *results) restorePanel() panel {
 	return p
 }
 
+// broadcastPanel shows the efficiency by the number of nodes. format turns that number into the name of a measure.
+func (r *results) broadcastPanel(title, format string) panel {
+	p := panel{title: title, better: "Higher", format: "%.2f", scale: 1}
+	for _, nodes := range []int{4, 8, 16, 32} {
+		p.bars = append(p.bars, bar{fmt.Sprint(nodes, " nodes"), r.Value(fmt.Sprintf(format, nodes))})
+	}
+	return p
+}
+
 func (r *results) chart(title string, panels ...panel) []byte {
 	return draw(fmt.Sprintf("%s (version %s)", title, r.Versions()), panels...)
 }
@@ -100,6 +109,9 @@ func (r *results) render(root string) (map[string][]byte, error) {
 			r.epochPanel("A bucket without limits", "unlimited", 1),
 			r.epochPanel("5% of requests take 1.5 s longer", "tail", 1),
 			r.epochPanel("6 MB/s per response", "slow", 1)),
+		"docs/images/broadcast.svg": r.chart("Efficiency of a broadcast",
+			r.broadcastPanel("Real nodes on a slowed clock", "dc_broadcast_efficiency n%d:"),
+			r.broadcastPanel("Simulation", "restore_group_%d_efficiency")),
 	}
 	for _, readme := range []string{"README.md", "README.zh-CN.md"} {
 		text, err := os.ReadFile(filepath.Join(root, readme))
