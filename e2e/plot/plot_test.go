@@ -138,7 +138,7 @@ func TestRowsShowTheirMeasures(t *testing.T) {
 		"| 5000; the least possible is 4900 | 9000 ": "docs/benchmarks.md",
 		"| 125.0 s | At least 799.9 s":               "docs/benchmarks.md",
 		"cores**, or 7 with":                         "docs/benchmarks.md",
-		"Gbit/s, or 7 with":                          "README.md",
+		"Gbit/s, or from 7 with":                     "README.md",
 		"25% over 4.0 s":                             "docs/benchmark-details.md",
 		"| 8.0 s | 2.0 s | 4.0 s (rclone) |":         "docs/benchmarks.md",
 		"shards | 8.00, 0 | 2.00, 0 |":               "docs/benchmark-details.md",
