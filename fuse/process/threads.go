@@ -53,7 +53,7 @@ func (s *slots) acquire(cgroup func() string) (release func(), err error) {
 // admit returns once the named file of a thread may be read. The caller must then call release.
 func admit(thread uint32, name string) (release func(), err error) {
 	switch name {
-	case "cgroup", "schedstat", "status", "wchan": // these never wait for the thread
+	case "cgroup", "schedstat", "status": // these never wait for the thread
 		return func() {}, nil
 	}
 	return blockingReads.acquire(func() string {

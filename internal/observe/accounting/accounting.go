@@ -134,8 +134,8 @@ type Ledger struct {
 	// Drives, if set before Run, returns the node's cache directories, always in the same order. It must not block.
 	Drives func() []Drive
 
-	mounts  func() []Mount
-	inspect func(thread uint32) (threadState, bool)
+	mounts     func() []Mount
+	newInspect func() inspectFunc // for each mount
 
 	mu     sync.Mutex
 	meters map[Session]*meter
@@ -147,7 +147,7 @@ type Ledger struct {
 // NewLedger returns a ledger that calls mounts to get the node's current mounts. The caller must start [Ledger.Run].
 func NewLedger(mounts func() []Mount) *Ledger {
 	return &Ledger{
-		mounts: mounts, inspect: inspectThread, meters: make(map[Session]*meter), groups: make(map[Labels]*Group),
+		mounts: mounts, newInspect: inspectProc, meters: make(map[Session]*meter), groups: make(map[Labels]*Group),
 	}
 }
 
@@ -198,7 +198,7 @@ func (l *Ledger) update(now time.Time) {
 		current[m.Session] = true
 		if l.meters[m.Session] == nil {
 			l.meters[m.Session] = &meter{
-				Mount: m, sampler: newSampler(l.inspect), group: l.join(m), started: now,
+				Mount: m, sampler: newSampler(l.newInspect()), group: l.join(m), started: now,
 				snapshots: []snapshot{{at: now}},
 			}
 		}

@@ -138,7 +138,7 @@ func TestVerdictFollowsTheCurrentJob(t *testing.T) {
 		random := rand.New(rand.NewPCG(seed, 0))
 		f := &fakeSession{random: random, threads: make(map[uint32]threadState)}
 		l := NewLedger(func() []Mount { return []Mount{{Session: f, Conditions: noConditions}} })
-		l.inspect = f.inspect
+		l.newInspect = func() inspectFunc { return f.inspect }
 		for range 60 {
 			f.Sample() // answers the previous job's requests
 			f.job = randomJob(random)
@@ -362,10 +362,11 @@ func TestCostlyThreadsAreRarelyInspected(t *testing.T) {
 		}
 		l := NewLedger(func() []Mount { return []Mount{{Session: s, Conditions: noConditions}} })
 		inspections := 0
-		l.inspect = func(uint32) (threadState, bool) {
+		inspect := func(uint32) (threadState, bool) {
 			inspections++
 			return threadState{process: 1, costly: true}, true
 		}
+		l.newInspect = func() inspectFunc { return inspect }
 		advance(l, 6*costlyPause)
 		if inspections > 7 {
 			t.Errorf("%d inspections", inspections)
@@ -458,6 +459,7 @@ func TestWaitingParentIsNotAReader(t *testing.T) {
 func TestInspectThread(t *testing.T) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
+	inspectThread := inspectProc()
 	state, ok := inspectThread(uint32(syscall.Gettid()))
 	if !ok || int(state.process) != os.Getpid() || state.state != 'R' {
 		t.Errorf("the current thread is %+v, %v", state, ok)
@@ -465,6 +467,33 @@ func TestInspectThread(t *testing.T) {
 	if _, ok := inspectThread(firstThread); ok {
 		t.Error("found a thread that cannot exist")
 	}
+}
+
+func TestBlockedThreadDelaysOnlyOneInspection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		inExec := make(chan struct{})
+		i := inspector{read: func(_ uint32, name string) string {
+			if name == "wchan" {
+				<-inExec
+				return "do_wait"
+			}
+			return "Name:\tsh\nState:\tS (sleeping)\nTgid:\t7\n"
+		}}
+		start := time.Now()
+		for range 100 {
+			if state, ok := i.inspect(7); !ok || state.process != 7 || state.inWait {
+				t.Fatalf("the blocked thread is %+v, %v", state, ok)
+			}
+		}
+		if took := time.Since(start); took > maxWchanTime {
+			t.Errorf("the inspections took %v", took)
+		}
+		close(inExec)
+		synctest.Wait()
+		if state, _ := i.inspect(7); !state.inWait {
+			t.Errorf("afterwards, the thread is %+v", state)
+		}
+	})
 }
 
 func TestAdviceNamesTheCauseOfLookups(t *testing.T) {

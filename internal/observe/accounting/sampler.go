@@ -56,7 +56,7 @@ type unanswered struct {
 
 // A sampler divides the time of a mount's processes among the causes. It is not safe for concurrent use.
 type sampler struct {
-	inspect func(thread uint32) (threadState, bool)
+	inspect inspectFunc
 
 	active time.Duration
 	waited [activity.NumCauses]time.Duration
@@ -68,7 +68,7 @@ type sampler struct {
 	pause      time.Duration // since the mount was last in use
 }
 
-func newSampler(inspect func(uint32) (threadState, bool)) *sampler {
+func newSampler(inspect inspectFunc) *sampler {
 	return &sampler{
 		inspect: pauseAfterCostly(inspect), readers: make(map[uint32]*reader), processes: make(map[uint32]uint32),
 		unanswered: make(map[*activity.Trace]unanswered), pause: maxPause,
