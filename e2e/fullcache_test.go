@@ -264,6 +264,9 @@ func TestFullCacheKeepsItsPartOfALargeDataset(t *testing.T) {
 			}
 			t.Run(fmt.Sprint(tt.multiple, "-", tt.epoch), func(t *testing.T) {
 				var flags []string
+				if s.name == "striped" || s.name == "small" {
+					tt.epoch *= 4 // the reads alone can take longer than the shorter epoch
+				}
 				if tt.epoch > 0 {
 					flags = []string{"--protect-for", (tt.epoch / 2).String()}
 				}
