@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -415,5 +416,36 @@ func TestSavedCopyMayExceedTheRelayReserve(t *testing.T) {
 		if !f.Complete() {
 			o.Errorf("%d of 32 blocks await their owner", f.PresentBlocks())
 		}
+	})
+}
+
+// A warm-up's last write asks for a round of eviction. If its reservation ends during that round, the warmed data is all
+// that the round could evict.
+func TestWarmedDataOutlastsTheEvictionForIt(t *testing.T) {
+	withOwner(t, func(o *owner) {
+		for _, c := range ownedFiles("mounted", 1.2, 4) {
+			o.receive(c, evict.Arrival{}, noop)
+		}
+		warmed := ownedFiles("reserved", 0.25, 4)
+		forced := evict.Arrival{Cause: evict.ForcedWarmUp}
+		for _, c := range warmed[1:] {
+			o.receive(c, forced, noop)
+		}
+		time.Sleep(time.Minute) // so that the next round may search
+		last := warmed[0].acquire(o, o.d)
+		for block := range last.Blocks() {
+			if err := last.Store([]chunk.Block{warmed[0].block(small, block)}, forced, false); err != nil {
+				o.Fatal(err)
+			}
+		}
+		last.Release()
+		endReservation := sync.OnceFunc(func() {
+			o.policy.set("reserved", evict.Idle)
+			o.d.PolicyChanged()
+		})
+		o.d.cfg.Policy = watchedPolicy{o.policy, func(chunk.ObjectID) { endReservation() }}
+		o.d.reclaimer.victimsCurrent.Store(false)
+		o.d.reclaimer.work(o.Context())
+		o.wantCached(warmed, 1, 1)
 	})
 }

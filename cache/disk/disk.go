@@ -424,6 +424,7 @@ func (d *Dir) HasRoom(n Amount) bool {
 // PolicyChanged tells the directory that the [Policy] may now give different results. The directory discards the
 // eviction candidates that it has chosen so far.
 func (d *Dir) PolicyChanged() {
+	d.reclaimer.demandCurrent.Store(false)
 	d.reclaimer.victimsCurrent.Store(false)
 	d.reclaimer.summary.Store(nil)
 	d.reclaimer.pinsCurrent.Store(false)

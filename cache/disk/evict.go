@@ -20,6 +20,7 @@ type reclaimer struct {
 	urgent   atomic.Bool // that charge still waits after its first round
 
 	victimsCurrent atomic.Bool  // the policy is unchanged since victims were chosen
+	demandCurrent  atomic.Bool  // the policy is unchanged since a write last called needSpace
 	pinsCurrent    atomic.Bool  // the policy is unchanged since pinned data was counted
 	noSpace        atomic.Bool  // an admitted write got ENOSPC or EDQUOT
 	emptied        atomic.Bool  // files were removed externally, so usage must be recounted
@@ -68,8 +69,14 @@ func (r *reclaimer) recountLater() {
 	r.wake()
 }
 
-// needSpace tells the next round of maintenance what it may evict ahead of further writes.
+// needSpace tells the next round of maintenance what it may evict ahead of further writes. A change of the policy
+// suspends that until the next write, or the round could evict the data of a warm-up that has just ended.
 func (r *reclaimer) needSpace(d evict.Demand) {
+	r.demandCurrent.Store(true)
+	r.addDemand(d)
+}
+
+func (r *reclaimer) addDemand(d evict.Demand) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.demand.UpTo = max(r.demand.UpTo, d.UpTo)
@@ -107,10 +114,10 @@ func (r *reclaimer) work(ctx context.Context) {
 	oneBlock := r.d.Allocation().forWrite(r.d.cfg.Geometry.BlockBytes)
 	demand := r.takeDemand()
 	before := r.d.removals()
-	r.reclaim(ctx, request{Demand: demand, wanted: oneBlock})
+	r.reclaim(ctx, request{Demand: demand, wanted: oneBlock, ahead: true})
 	r.enforceLimits(ctx)
 	if r.mayFreeMore(before) {
-		r.needSpace(demand)
+		r.addDemand(demand)
 		r.wake()
 	} else {
 		r.walkInBackground(ctx)

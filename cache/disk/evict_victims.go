@@ -18,6 +18,7 @@ type request struct {
 	wanted Amount
 
 	exact        bool // a caller waits, and leaves the batch for later writes to the background
+	ahead        bool // it is that batch; see reclaimer.needSpace
 	besideCopies bool // the space of copies does not count as room
 }
 
@@ -109,7 +110,8 @@ func (r *reclaimer) evictUntil(ctx context.Context, v *victims, req request, sho
 			plan = r.search(ctx, v, req)
 			searched = true
 		}
-		if len(plan) == 0 || ctx.Err() != nil {
+		suspended := req.ahead && !r.demandCurrent.Load()
+		if len(plan) == 0 || suspended || ctx.Err() != nil {
 			return false
 		}
 		batch := r.take(plan, need)
