@@ -13,11 +13,24 @@ const encryptionTag = "sse="
 
 // RecordEncryption records e in the operations of one change that create objects. A Copy must not be the last of them.
 func RecordEncryption(ops []Op, e objstore.Encryption) {
-	record := encryptionTag + e.Algorithm + " " + e.KeyID
 	for i := range ops {
 		followsCopy := i > 0 && ops[i-1].Kind == Copy
 		if ops[i].Kind != Copy && (followsCopy || !ops[i].Removes()) {
-			ops[i].FromVersion = record
+			ops[i].FromVersion = encryptionRecord(e)
+		}
+	}
+}
+
+func encryptionRecord(e objstore.Encryption) string {
+	return encryptionTag + e.Algorithm + " " + e.KeyID
+}
+
+// ReplaceEncryption records replacement in the pending operations that have recorded old.
+func (s *State) ReplaceEncryption(old, replacement objstore.Encryption) {
+	pending := s.Pending()
+	for i := range pending {
+		if e, recorded := pending[i].Encryption(); recorded && e == old {
+			pending[i].FromVersion = encryptionRecord(replacement)
 		}
 	}
 }

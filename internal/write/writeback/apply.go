@@ -69,8 +69,11 @@ func (ld *leader) run(ctx context.Context, t task) (string, error) {
 	if errors.Is(err, fs.ErrNotExist) && ld.makeParents(ctx, w, t.last().Name()) == nil {
 		version, err = ld.apply(ctx, w, t)
 	}
-	isForeign := t.hasEncryption && t.encryption != ld.link.Encryption && t.last().Node != ld.service.self
-	if isForeign && errors.Is(err, objstore.ErrPermission) {
+	if !t.hasEncryption || t.encryption == ld.link.Encryption || !errors.Is(err, objstore.ErrPermission) {
+		return version, err
+	}
+	err = fmt.Errorf("%w; the file keeps the encryption of the mount that saved it (%s)", err, describe(t.encryption))
+	if t.last().Node != ld.service.self {
 		err = foreignKeyError{err, t.last().Node}
 	}
 	return version, err

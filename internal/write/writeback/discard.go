@@ -14,6 +14,9 @@ import (
 // Discard drops the failing changes of a stuck upload. See [journal.State.Discard] for what happens to the other
 // pending changes. Afterwards, all existing clients of the prefix refuse changes, so that a job does not delete an old
 // checkpoint in the belief that it has saved a newer one. The error is EBUSY if the upload is not failing.
+//
+// The origin may be refusing the encryption of the failing change. If c asks for another one, Discard therefore keeps
+// that change, and gives c's encryption to all changes that share the old one. It never removes an encryption.
 func (c *Client) Discard(ctx context.Context) error {
 	stuck, err := c.link.log.Read(ctx)
 	if err != nil {
@@ -26,7 +29,11 @@ func (c *Client) Discard(ctx context.Context) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	lost[stuck.Pending()[0].ID] = true
+	old, recorded := stuck.EncryptionAt(stuck.Head())
+	reencrypts := recorded && c.link.Encryption.Algorithm != "" && c.link.Encryption != old
+	if !reencrypts {
+		lost[stuck.Pending()[0].ID] = true
+	}
 	generation := rand.Text()
 	_, err = c.link.update(ctx, func(s *journal.State) error {
 		switch {
@@ -34,6 +41,9 @@ func (c *Client) Discard(ctx context.Context) error {
 		case s.Generation != stuck.Generation || s.Head() != stuck.Head():
 			return syscall.EBUSY
 		default:
+			if reencrypts {
+				s.ReplaceEncryption(old, c.link.Encryption)
+			}
 			s.Discard(generation, c.link.Prefix, lost)
 		}
 		return nil

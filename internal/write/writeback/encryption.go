@@ -1,6 +1,7 @@
 package writeback
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -70,6 +71,9 @@ func (s *Service) uploaders(op *journal.Op) []string {
 	}
 	return nodes
 }
+
+// describe returns the KMS key of e, or else its algorithm.
+func describe(e objstore.Encryption) string { return cmp.Or(e.KeyID, e.Algorithm, "none") }
 
 // A foreignKeyError reports that the leader's credentials were denied a write with the encryption of another node's
 // mount.

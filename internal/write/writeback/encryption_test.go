@@ -1,6 +1,7 @@
 package writeback
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -183,5 +184,27 @@ func TestWriterUploadsFileWithoutRecord(t *testing.T) {
 		release()
 		c.ok(m.await(m.ctx))
 		c.wantEncryption(encryptions[2], "second")
+	})
+}
+
+func TestDiscardSavesFilesWhoseKeyIsRefused(t *testing.T) {
+	refused := objstore.Encryption{Algorithm: "aws:kms", KeyID: "only-nobody"}
+	accepted := encryptions[2]
+	withCluster(t, 2, 1, func(c *cluster) {
+		m := c.mountWith(0, "job", encryptions[1])
+		other := c.mountWith(1, "job", encryptions[1])
+		release := c.holdWrites()
+		c.ok(errors.Join(m.save("small", "data"), m.save("large", large), other.save("other", "data")))
+		c.forge(prefix, func(s *journal.State) { journal.RecordEncryption(s.Ops[:2], refused) })
+		release()
+		m = c.mountWith(0, "job", accepted)
+		c.wantStuck(0, refused.KeyID)
+		c.ok(m.Discard(m.ctx))
+		m = c.remount(0)
+		c.ok(m.await(m.ctx))
+		dir := journal.LostAndFound + c.generation + "/"
+		c.wantNow(dir+"small", "data", dir+"large", large)
+		c.wantEncryption(accepted, dir+"small", dir+"large")
+		c.wantEncryption(encryptions[1], dir+"other")
 	})
 }
