@@ -192,6 +192,21 @@ func TestPinsOfOneDatasetReserveTheLargestSize(t *testing.T) {
 	})
 }
 
+// A zone with one owner stores one copy, so a pin of two must not seem too large to reload.
+func TestPinsShareNoCapacityForReplicasWithoutOwners(t *testing.T) {
+	withCluster(t, 1, func(t *testing.T, c *cluster) {
+		registry := c.Nodes[0].Policy.Registry
+		check(t, pin(t, c.Nodes[0], "p/", 70))
+		check(t, pin(t, c.Nodes[0], "q/", 10))
+		check(t, registry.Replicate(t.Context(), []dataset.Rule{{Dataset: prefix("p/"), Replicas: 2}}, time.Hour))
+		for owners, want := range map[int]int64{1: 10, 2: 80} {
+			if got := registry.SharedPinBytes("", owners); got != want {
+				t.Errorf("with %d owners, the pins share %d bytes, want %d", owners, got, want)
+			}
+		}
+	})
+}
+
 // The oracle counts the files, of one byte each, that any pin covers.
 func TestOverlappingPinsReserveEachFileOnce(t *testing.T) {
 	seed := rand.Uint64()

@@ -96,12 +96,14 @@ func (r *Registry) checkZone(zone Zones, pins []Rule, capacityBytes int64) error
 	return nil
 }
 
-// SharedPinBytes returns the capacity that the pins take in a zone. It leaves out those with a copy on every member,
-// whose total changes with the number of members.
-func (r *Registry) SharedPinBytes(zone string) int64 {
+// SharedPinBytes returns the capacity that the pins take in a zone with the given number of owners. It leaves out those
+// with a copy on every owner, whose total changes with that number.
+func (r *Registry) SharedPinBytes(zone string, owners int) int64 {
 	var shared []Rule
 	for _, p := range r.Pins() {
-		isFullCopy := func(rule Rule) bool { return rule.Replicas == EveryMember && rule.replicates(p.Dataset, zone) }
+		isFullCopy := func(rule Rule) bool {
+			return (rule.Replicas == EveryMember || rule.Replicas > owners) && rule.replicates(p.Dataset, zone)
+		}
 		if p.Zones.Contains(zone) && !slices.ContainsFunc(r.view.Load().replications, isFullCopy) {
 			shared = append(shared, p.Rule)
 		}

@@ -21,7 +21,7 @@ const (
 // A Room is the space that is available for a warm-up in one cache directory, or in memory on a node without disks.
 type Room struct {
 	Free      disk.Amount // including idle and expired data, and that of LRU mounts
-	Spare     disk.Amount // the part of Free that the warm-up's datasets do not hold yet
+	Spare     disk.Amount // the part of Free that holds nothing, or all of it if the warm-up's datasets hold nothing
 	Mounted   disk.Amount // further space that a forced warm-up can take
 	Occupants []Occupant  // of the space that is not free; at most maxOccupants, largest first
 
@@ -103,6 +103,7 @@ type occupancy struct {
 
 	total, mounted disk.Amount
 	selected       disk.Amount // held by the datasets, and not part of total
+	evictable      disk.Amount // held by other data that is not part of total
 	dirs           *UsageCounter
 }
 
@@ -137,6 +138,7 @@ func (c *occupancy) add(o storedObject) error {
 	isProtected := class >= evict.Protected && evict.InUse(class, o.lastUse, policy.expiry())
 	isHeldOpen := class >= evict.Recent && o.isOpen
 	if !isProtected && !isHeldOpen {
+		c.evictable = c.evictable.Plus(c.empty.Footprint(policy.Layout.Geometry, o.Object, o.bytes))
 		return nil
 	}
 	bytes := c.store.bytesWhere(o, func(index uint32) bool {
@@ -160,7 +162,11 @@ func (c *occupancy) result(factor float64) Room {
 	scale := func(n int64) int64 { return int64(float64(n) * factor) }
 	room := c.empty
 	room.Free = room.Free.Minus(disk.Amount{Bytes: scale(c.total.Bytes), Inodes: scale(c.total.Inodes)})
-	room.Spare = room.Free.Minus(disk.Amount{Bytes: scale(c.selected.Bytes), Inodes: scale(c.selected.Inodes)})
+	room.Spare = room.Free
+	if c.selected != (disk.Amount{}) { // their deleted files, if any, should go before other data
+		held := c.selected.Plus(c.evictable)
+		room.Spare = room.Free.Minus(disk.Amount{Bytes: scale(held.Bytes), Inodes: scale(held.Inodes)})
+	}
 	room.Mounted = disk.Amount{Bytes: scale(c.mounted.Bytes), Inodes: scale(c.mounted.Inodes)}
 	dirs := c.dirs.Usage()
 	slices.SortFunc(dirs, func(a, b DirUsage) int {

@@ -55,6 +55,28 @@ func TestPinOfChangingPrefix(t *testing.T) {
 	}
 }
 
+// As above, the listing has two pages.
+func TestRenewedPinReplacesItsDeletedFilesFirst(t *testing.T) {
+	shorttest.Skip(t)
+	t.Parallel()
+	const fileBytes = 16 << 20
+	o := newOrigin(t, shards(1001, 10))
+	put(t, o, "d/0-old", randomBytes(fileBytes, 1))
+	put(t, o, "idle/file", randomBytes(fileBytes, 2))
+	n := startCluster(t, o.URL(), 1, func(_ int, cfg *config.Config) { cfg.CacheDirs[0].Budget = 48 << 20 })[0]
+	n.warmUp(t, pinOf("s3://data/d/"), warm.PhaseCached)
+	n.warmUp(t, &warm.Target{Sources: []string{"s3://data/idle/"}}, warm.PhaseCached)
+	until(t, "the data is unused", func() bool { return n.classOf("idle/") == evict.Idle })
+	if err := o.Delete("data", "d/0-old"); err != nil {
+		t.Fatal(err)
+	}
+	put(t, o, "d/0-new", randomBytes(fileBytes, 3))
+	n.warmUp(t, pinOf("s3://data/d/"), warm.PhaseCached)
+	if left := n.bytesOnDisk(t, below("idle/")); left != fileBytes {
+		t.Errorf("%d of %d bytes of the other dataset remain", left, fileBytes)
+	}
+}
+
 // SEMANTICS K2: Until its pin expires, a pinned dataset is the last data to be evicted. A new pin that does not fit
 // alongside the existing pins is rejected, and the error gives the sizes involved. Pinned data that is evicted, or lost
 // with a disk or a node, is reported as missing, and is loaded again when there is room.

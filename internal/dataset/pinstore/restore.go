@@ -19,7 +19,7 @@ const (
 	restoreInterval = 5 * time.Second
 	restorePause    = 10               // minimum ratio of idle time to the time of a pass
 	maxRestoreDelay = 5 * time.Minute  // because a pass that fetches much may take hours
-	maxRetryDelay   = 30 * time.Minute // after failed downloads, because a pass requests every missing object
+	maxRetryDelay   = 30 * time.Minute // after refused downloads, because a pass requests every missing object
 )
 
 // A Restorer fetches the pinned data that this member owns and lacks. A pass reads every manifest, so it runs only
@@ -45,6 +45,20 @@ type Gap struct {
 	Detail  string
 }
 
+// mayHaveClosed reports whether a change of the ring or the pins concerns g, which may be nil.
+func (g *Gap) mayHaveClosed(ringChanged bool, before, after []dataset.Pin) bool {
+	if g == nil {
+		return false
+	}
+	if g.Reason == pull.NoSpace {
+		return ringChanged || !slices.Equal(before, after)
+	}
+	isOther := func(p dataset.Pin) bool { return p.Dataset != g.Dataset }
+	before = slices.DeleteFunc(slices.Clone(before), isOther)
+	after = slices.DeleteFunc(slices.Clone(after), isOther)
+	return !slices.Equal(before, after)
+}
+
 // Gap returns why the latest pass left a pin incomplete, or nil.
 func (r *Restorer) Gap() *Gap { return r.gap.Load() }
 
@@ -57,7 +71,7 @@ func (r *Restorer) Run(ctx context.Context) {
 	var pins []dataset.Pin
 	grown := true // since the last successful pass
 	damaged := false
-	failures := 0 // consecutive passes with failed downloads, since the last change
+	failures := 0 // consecutive passes with refused downloads, since the last change
 	var notBefore, ended time.Time
 	for backoff.Sleep(ctx, restoreInterval) == nil {
 		previousTable, previousDisks, previousPins := table, disks, pins
@@ -68,9 +82,7 @@ func (r *Restorer) Run(ctx context.Context) {
 		if hasGrown {
 			notBefore = time.Time{} // the pause is for a disk that stays full or keeps failing
 		}
-		gap := r.Gap()
-		mayFitNow := gap != nil && gap.Reason == pull.NoSpace && table != previousTable
-		gapMayHaveClosed := mayFitNow || (gap != nil && !slices.Equal(pins, previousPins))
+		gapMayHaveClosed := r.Gap().mayHaveClosed(table != previousTable, previousPins, pins)
 		if hasGrown || gapMayHaveClosed || disks != previousDisks {
 			failures = 0
 		}
@@ -88,7 +100,7 @@ func (r *Restorer) Run(ctx context.Context) {
 		ended = time.Now()
 		notBefore = ended.Add(min(restorePause*ended.Sub(start), maxRestoreDelay))
 		failures++
-		if !p.downloadFailed {
+		if !p.refused {
 			failures = 0
 		}
 		if p.gap == nil || isGone(p.gap.Reason) {

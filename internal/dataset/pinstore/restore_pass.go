@@ -32,8 +32,8 @@ type pass struct {
 	excess     map[*disk.Dir]string      // why the pins do not fit, or ""
 	hasVictims map[*disk.Dir]bool        // for the directories that have been searched since the latest batch
 
-	gap            *Gap
-	downloadFailed bool
+	gap     *Gap
+	refused bool // a download; see isRefusal
 }
 
 func (r *Restorer) newPass(pins []dataset.Pin) *pass {
@@ -63,6 +63,9 @@ func (p *pass) run(ctx context.Context) {
 
 // isGone reports whether the origin no longer has the pinned version. A refusal can end, as when keys are renewed.
 func isGone(reason pull.Reason) bool { return reason == pull.NotFound || reason == pull.Changed }
+
+// isRefusal reports whether a retry will probably be wasted. An outage ends a pass early, so its retries cost little.
+func isRefusal(reason pull.Reason) bool { return reason.Permanent() || reason == pull.NoSpace }
 
 // noteGap keeps the first gap that a retry could close, or else the first of all.
 func (p *pass) noteGap(pin dataset.Pin, reason pull.Reason, detail string) {
@@ -161,8 +164,8 @@ func (p *pass) whyFull(obj chunk.Object) string {
 // findExcess applies the two limits for a new pin to the existing ones: that of the zone, and that of each directory.
 func (p *pass) findExcess() {
 	size := func(n int64) string { return humanize.IBytes(uint64(max(0, n))) }
-	pinned := p.Cache.Policy.Registry.SharedPinBytes(p.Cache.Policy.Layout.Zone)
-	capacity := liveCapacity(p.Cache.Policy.Layout.Table(), p.Members())
+	capacity, owners := liveCapacity(p.Cache.Policy.Layout.Table(), p.Members())
+	pinned := p.Cache.Policy.Registry.SharedPinBytes(p.Cache.Policy.Layout.Zone, owners)
 	p.excess = make(map[*disk.Dir]string)
 	for d, need := range p.needs {
 		switch room := p.emptyRoom(d).Free; {
@@ -176,16 +179,17 @@ func (p *pass) findExcess() {
 	}
 }
 
-// liveCapacity returns the bytes that the live owners in a zone's table can store. Nodes that fail together leave the
-// table one by one, and the pins must not seem to fit meanwhile.
-func liveCapacity(table *ring.Table, members []member.Member) (bytes int64) {
+// liveCapacity returns the bytes that the live owners in a zone's table can store, and their number. Nodes that fail
+// together leave the table one by one, and the pins must not seem to fit meanwhile.
+func liveCapacity(table *ring.Table, members []member.Member) (bytes int64, owners int) {
 	for _, m := range members {
 		inRing := table.Member(m.ID)
 		if inRing != nil && dataset.Alive(inRing) && !m.NoOwner && !m.Draining {
 			bytes += m.CapacityBytes
+			owners++
 		}
 	}
-	return bytes
+	return bytes, owners
 }
 
 // emptyRoom returns the room that d would have without any data.
@@ -229,7 +233,7 @@ func (p *pass) fetch(ctx context.Context, pin dataset.Pin, items []pull.Item) er
 				result.Detail = p.whyFull(items[result.Item].Object)
 			}
 			p.noteGap(pin, result.Reason, result.Detail)
-			p.downloadFailed = true
+			p.refused = p.refused || isRefusal(result.Reason)
 			if !result.Reason.Permanent() {
 				stop = errStopped
 			}

@@ -19,7 +19,7 @@ func TestFailedNodesOfferPinsNoCapacity(t *testing.T) {
 		m.CapacityBytes = bytes
 		members = append(members, m)
 	}
-	if got := liveCapacity(table, members); got != 1 {
-		t.Errorf("the capacity is %d bytes, want only that of the live member", got)
+	if bytes, owners := liveCapacity(table, members); bytes != 1 || owners != 1 {
+		t.Errorf("%d owners have %d bytes, want only the live member", owners, bytes)
 	}
 }
