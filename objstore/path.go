@@ -10,12 +10,19 @@ import (
 // keeps its base delay for as long (RFC 6817, section 2.5).
 const idleTTL = 10 * time.Minute
 
+// A queue delays every response, so a pathMeter uses the fastest of two intervals. An interval is one response, unless
+// the times include the server's, which varies widely. It must then outlast a burst, whose slow responses come last.
+const (
+	proxiedSamples  = 8
+	proxiedInterval = time.Second
+)
+
 // A Path describes the network between this node and a bucket, without the time that the server takes. The zero value
 // means that the bucket is near, or that nothing is known.
 type Path struct {
 	RoundTrip time.Duration // while the links are idle
 	Queue     time.Duration // that packets now wait at full links, in addition
-	Throttled bool          // downloads are waiting for the node's own limit on their rate; see [Pace]
+	Throttled bool          // the bucket, or the node's own limit ([Pace]), holds requests back
 }
 
 // A PathSample is what one response shows about a [Path].
@@ -25,6 +32,8 @@ type PathSample struct {
 	Shortest, Smoothed time.Duration
 	// Response is the time from the end of the request to the header of the response.
 	Response time.Duration
+	// Proxied means that the round trips are only estimated from Response.
+	Proxied bool
 }
 
 // A pathMeter estimates a [Path]. The zero value is ready to use, and its methods are safe for concurrent use.
@@ -32,8 +41,16 @@ type pathMeter struct {
 	mu     sync.Mutex
 	path   Path
 	host   string
-	idleAt time.Time     // when path.RoundTrip was measured
-	latest time.Duration // Smoothed of the previous sample
+	idleAt time.Time // when path.RoundTrip was measured
+
+	current, previous interval
+}
+
+// An interval summarizes consecutive samples.
+type interval struct {
+	start   time.Time
+	samples int
+	least   time.Duration // of Smoothed
 }
 
 func (m *pathMeter) observe(now time.Time, s PathSample) {
@@ -47,10 +64,16 @@ func (m *pathMeter) observe(now time.Time, s PathSample) {
 		m.path.RoundTrip = s.Shortest
 		m.idleAt = now
 	}
-	// One late packet is no queue, so two responses must agree. TCP takes one sample for each request, so an old
-	// connection lags behind. The estimate therefore fades slowly, but never exceeds what this response has waited.
-	queue := max(m.path.Queue*3/4, min(s.Smoothed, m.latest)-m.path.RoundTrip)
-	m.latest = s.Smoothed
+	isLongEnough := m.current.samples >= proxiedSamples && now.Sub(m.current.start) >= proxiedInterval
+	if isLongEnough || !s.Proxied {
+		m.previous = m.current
+		m.current = interval{start: now, least: s.Smoothed}
+	}
+	m.current.samples++
+	m.current.least = min(m.current.least, s.Smoothed)
+	// TCP takes one sample for each request, so an old connection lags behind. The estimate therefore fades slowly, but
+	// never exceeds what this response has waited.
+	queue := max(m.path.Queue*3/4, min(m.current.least, m.previous.least)-m.path.RoundTrip)
 	m.path.Queue = max(0, min(queue, s.Response-m.path.RoundTrip))
 }
 

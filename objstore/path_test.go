@@ -3,6 +3,8 @@ package objstore_test
 import (
 	"context"
 	"io"
+	"math/rand/v2"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -55,6 +57,46 @@ func TestPath(t *testing.T) {
 			if got := hedger.Path(objstore.Bucket{}); got != want {
 				t.Errorf("%s: %+v, want %+v", step.name, got, want)
 			}
+		}
+	})
+}
+
+// Behind a proxy, a server whose latency varies must not pass for a queue, which delays every response.
+func TestQueueBehindProxy(t *testing.T) {
+	seed := rand.Uint64()
+	t.Logf("seed %d", seed)
+	rng := rand.New(rand.NewPCG(seed, 0))
+	synctest.Test(t, func(t *testing.T) {
+		const ms = time.Millisecond
+		const bursts, burstSize = 50, 40
+		m, _, info, _ := object(1)
+		origin := &sampledStore{Store: m}
+		hedger := objstore.NewHedger(time.Minute)
+		s := hedger.Wrap(origin, objstore.Bucket{})
+		percentQueued := func(queue time.Duration) int {
+			queued := 0
+			for range bursts {
+				waits := make([]time.Duration, burstSize)
+				for i := range waits {
+					waits[i] = queue + time.Duration(rng.IntN(370))*ms
+				}
+				slices.Sort(waits)
+				start := time.Now()
+				for _, wait := range waits {
+					time.Sleep(time.Until(start.Add(wait)))
+					origin.sample = objstore.PathSample{Shortest: wait, Smoothed: wait, Response: wait, Proxied: true}
+					if _, err := readAll(t.Context(), s, info, 0, info.Size); err != nil {
+						t.Fatal(err)
+					}
+					if hedger.Path(objstore.Bucket{}).Queue > 100*ms {
+						queued++
+					}
+				}
+			}
+			return 100 * queued / (bursts * burstSize)
+		}
+		if free, full := percentQueued(0), percentQueued(200*ms); free > 5 || full < 85 {
+			t.Errorf("a queue shows after %d%% of the responses on a free link, and %d%% on a full one", free, full)
 		}
 	})
 }

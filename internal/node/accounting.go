@@ -78,7 +78,9 @@ const throttledTTL = 10 * time.Second
 // originPath implements [cache.Config.OriginPath].
 func (n *Node) originPath(b objstore.Bucket) objstore.Path {
 	path := n.origins.Path(b)
-	path.Throttled = time.Since(n.rateLimits.Origin(objstore.Endpoint(b.Origin)).LastThrottled()) < throttledTTL
+	if time.Since(n.rateLimits.Origin(objstore.Endpoint(b.Origin)).LastThrottled()) < throttledTTL {
+		path.Throttled = true
+	}
 	return path
 }
 

@@ -14,8 +14,8 @@ const serverTime = 30 * time.Millisecond
 
 // observePath reports the round trips of conn, on which the response to req has taken the given time.
 func (t *Transport) observePath(req *http.Request, conn net.Conn, response time.Duration) {
-	sample := objstore.PathSample{Host: req.URL.Host, Response: response}
-	if t.usesProxy(req) { // TCP knows only the way to the proxy
+	sample := objstore.PathSample{Host: req.URL.Host, Response: response, Proxied: t.usesProxy(req)}
+	if sample.Proxied { // TCP knows only the way to the proxy
 		sample.Smoothed = max(0, response-serverTime)
 		sample.Shortest = sample.Smoothed
 	} else {
