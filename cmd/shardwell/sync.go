@@ -32,8 +32,8 @@ If the mount has set aside or dropped files since the last sync, the command nam
 
 If the cause cannot be repaired, --discard drops the failing changes and all pending deletions, so
 the bucket keeps its last good checkpoint. All intact files that follow the failing change go to
-lost+found. Every mount of the prefix must then be mounted again. If DIR has --sse, and the failing
-file was saved with another encryption, that file is kept too: all files with its encryption get DIR's.
+lost+found. Every mount of the prefix must then be mounted again. If the bucket refuses the
+failing file and DIR has another --sse, the file is kept too: all files with its encryption get DIR's.
 
 On a mount with --archive, the command also waits until the archive has every file of the directory.`,
 		Example: `  python train.py /ckpt && shardwell sync /ckpt`,

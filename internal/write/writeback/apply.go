@@ -16,6 +16,7 @@ import (
 
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 const (
@@ -69,11 +70,13 @@ func (ld *leader) run(ctx context.Context, t task) (string, error) {
 	if errors.Is(err, fs.ErrNotExist) && ld.makeParents(ctx, w, t.last().Name()) == nil {
 		version, err = ld.apply(ctx, w, t)
 	}
-	if !t.hasEncryption || t.encryption == ld.link.Encryption || !errors.Is(err, objstore.ErrPermission) {
-		return version, err
+	isDenied := errors.Is(err, objstore.ErrPermission)
+	isRefused := isDenied || errors.Is(err, objstore.ErrInvalid)
+	if isRefused && t.hasEncryption && ld.link.Bucket.Scheme() == chunk.SchemeS3 {
+		err = fmt.Errorf("%w; %s%s", err, encryptionNote, describe(t.encryption))
 	}
-	err = fmt.Errorf("%w; the file keeps the encryption of the mount that saved it (%s)", err, describe(t.encryption))
-	if t.last().Node != ld.service.self {
+	isForeign := t.hasEncryption && t.encryption != ld.link.Encryption && t.last().Node != ld.service.self
+	if isForeign && isDenied {
 		err = foreignKeyError{err, t.last().Node}
 	}
 	return version, err

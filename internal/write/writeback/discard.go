@@ -3,6 +3,7 @@ package writeback
 import (
 	"context"
 	"crypto/rand"
+	"strings"
 	"sync"
 	"syscall"
 
@@ -15,8 +16,8 @@ import (
 // pending changes. Afterwards, all existing clients of the prefix refuse changes, so that a job does not delete an old
 // checkpoint in the belief that it has saved a newer one. The error is EBUSY if the upload is not failing.
 //
-// The origin may be refusing the encryption of the failing change. If c asks for another one, Discard therefore keeps
-// that change, and gives c's encryption to all changes that share the old one. It never removes an encryption.
+// If the origin refuses the failing change and c asks for another encryption, Discard keeps that change, and gives c's
+// encryption to all changes that share the old one. It never removes an encryption.
 func (c *Client) Discard(ctx context.Context) error {
 	stuck, err := c.link.log.Read(ctx)
 	if err != nil {
@@ -30,7 +31,8 @@ func (c *Client) Discard(ctx context.Context) error {
 		return ctx.Err()
 	}
 	old, recorded := stuck.EncryptionAt(stuck.Head())
-	reencrypts := recorded && c.link.Encryption.Algorithm != "" && c.link.Encryption != old
+	isRefused := recorded && strings.Contains(stuck.Error, encryptionNote)
+	reencrypts := isRefused && c.link.Encryption.Algorithm != "" && c.link.Encryption != old
 	if !reencrypts {
 		lost[stuck.Pending()[0].ID] = true
 	}
@@ -50,6 +52,10 @@ func (c *Client) Discard(ctx context.Context) error {
 	})
 	if err != nil {
 		return err
+	}
+	if reencrypts {
+		c.worker.service.cfg.Logger.Warn("replaced the encryption of the files that go to lost+found",
+			"old", describe(old), "new", describe(c.link.Encryption))
 	}
 	for _, op := range stuck.Pending() {
 		if lost[op.ID] {

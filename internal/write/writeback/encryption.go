@@ -72,8 +72,14 @@ func (s *Service) uploaders(op *journal.Op) []string {
 	return nodes
 }
 
+// encryptionNote marks the errors that the encryption of a change may have caused. [Client.Discard] looks for it in the
+// journal, which has only the text of an error.
+const encryptionNote = "the file's encryption is "
+
 // describe returns the KMS key of e, or else its algorithm.
-func describe(e objstore.Encryption) string { return cmp.Or(e.KeyID, e.Algorithm, "none") }
+func describe(e objstore.Encryption) string {
+	return cmp.Or(e.KeyID, e.Algorithm, "the bucket's default")
+}
 
 // A foreignKeyError reports that the leader's credentials were denied a write with the encryption of another node's
 // mount.

@@ -208,3 +208,19 @@ func TestDiscardSavesFilesWhoseKeyIsRefused(t *testing.T) {
 		c.wantEncryption(encryptions[1], dir+"other")
 	})
 }
+
+func TestDiscardOfAConflictKeepsTheEncryption(t *testing.T) {
+	withCluster(t, 2, 1, func(c *cluster) {
+		m := c.mountWith(0, "job", encryptions[2])
+		other := c.mountWith(1, "job", encryptions[1])
+		release := c.holdWrites()
+		c.ok(errors.Join(m.save("first", "data"), m.save("second", "data")))
+		c.bucket.locked(func() { _, _ = c.bucket.put(prefix+"first", "another writer's", "") })
+		release()
+		c.wantStuck(0, "another writer")
+		c.ok(other.Discard(other.ctx))
+		m = c.remount(0)
+		c.ok(m.await(m.ctx))
+		c.wantEncryption(encryptions[2], journal.LostAndFound+c.generation+"/second")
+	})
+}
