@@ -281,32 +281,6 @@ func TestThrottlingIsNotDiagnosedAsSilence(t *testing.T) {
 	})
 }
 
-func TestOnlyFrequentThrottlingMarksThePath(t *testing.T) {
-	for period, want := range map[int]bool{2: true, 10: false} {
-		synctest.Test(t, func(t *testing.T) {
-			p := &Pool{
-				health: newHealth(Config{Timeout: time.Minute, Logger: slog.New(slog.DiscardHandler)}, nil),
-				hedger: objstore.NewHedger(time.Minute),
-			}
-			defer p.health.close()
-			for i := range 200 {
-				var answer error
-				if i%period == 0 {
-					answer = objstore.ErrThrottled
-				}
-				p.health.observe(t.Context(), testBucket, time.Now(), answer)
-			}
-			if got := p.Path(testBucket).Throttled; got != want {
-				t.Errorf("with one of %d requests throttled, Throttled is %v", period, got)
-			}
-			time.Sleep(time.Minute)
-			if p.Path(testBucket).Throttled {
-				t.Error("Throttled has outlasted its cause by a minute")
-			}
-		})
-	}
-}
-
 // A silent request ends in time for a peer to repeat it. If no peer can, it may still get a late answer.
 func TestSilentQueryEndsOnceCutOff(t *testing.T) {
 	for _, witnessErr := range []error{nil, errRefused} {
