@@ -198,7 +198,8 @@ func TestPinsShareNoCapacityForReplicasWithoutOwners(t *testing.T) {
 		registry := c.Nodes[0].Policy.Registry
 		check(t, pin(t, c.Nodes[0], "p/", 70))
 		check(t, pin(t, c.Nodes[0], "q/", 10))
-		check(t, registry.Replicate(t.Context(), []dataset.Rule{{Dataset: prefix("p/"), Replicas: 2}}, time.Hour))
+		replicated := []dataset.Rule{{Dataset: prefix("p/"), Replicas: 2}, {Dataset: prefix("q/part/"), Replicas: 2}}
+		check(t, registry.Replicate(t.Context(), replicated, time.Hour))
 		for owners, want := range map[int]int64{1: 10, 2: 80} {
 			if got := registry.SharedPinBytes("", owners); got != want {
 				t.Errorf("with %d owners, the pins share %d bytes, want %d", owners, got, want)

@@ -109,9 +109,9 @@ func (r Rule) replication() Rule {
 	return Rule{Dataset: r.Dataset, Zones: r.Zones, Rank: Unranked, Replicas: r.Replicas, Members: r.Members}
 }
 
-// replicates reports whether the copies of r apply to any part of ds in a zone.
+// replicates reports whether the copies of r apply to all of ds in a zone.
 func (r Rule) replicates(ds evict.Dataset, zone string) bool {
-	return (r.Dataset.Contains(ds) || ds.Contains(r.Dataset)) && r.Zones.Contains(zone)
+	return r.Dataset.Contains(ds) && r.Zones.Contains(zone)
 }
 
 func (r Rule) isAdmin() bool { return r.Tenant == "" && r.Name == "" }

@@ -65,7 +65,7 @@ func (p *pass) run(ctx context.Context) {
 func isGone(reason pull.Reason) bool { return reason == pull.NotFound || reason == pull.Changed }
 
 // isRefusal reports whether a retry will probably be wasted. An outage ends a pass early, so its retries cost little.
-func isRefusal(reason pull.Reason) bool { return reason.Permanent() || reason == pull.NoSpace }
+func isRefusal(reason pull.Reason) bool { return reason == pull.Forbidden || reason == pull.NoSpace }
 
 // noteGap keeps the first gap that a retry could close, or else the first of all.
 func (p *pass) noteGap(pin dataset.Pin, reason pull.Reason, detail string) {
