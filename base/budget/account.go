@@ -24,13 +24,23 @@ const (
 
 // An Account tracks how much of one resource a component is using. Amounts must not be negative.
 type Account struct {
-	group *Group
-	pool  *pool
-	kind  kind
+	group   *Group
+	pool    *pool
+	kind    kind
+	offHeap bool
 
 	used    int64
 	minimum int64 // the group is charged max(used, minimum)
 	crowded chan struct{}
+}
+
+// OffHeap marks a new [Memory] account as holding memory outside the Go heap, and returns it; see
+// [Budget.FollowOffHeap].
+func (a *Account) OffHeap() *Account {
+	if a != nil {
+		a.offHeap = true
+	}
+	return a
 }
 
 // Charge adds n to the account if it fits, and reports whether it did. It never blocks.
@@ -304,14 +314,19 @@ func (a *Account) apply(used, minimum int64) {
 	if a.group.closed {
 		return
 	}
+	var change usage
 	switch a.kind {
 	case firm:
-		a.pool.add(a.group, usage{firm: growth})
+		change = usage{firm: growth}
 	case deferrable:
-		a.pool.add(a.group, usage{firm: growth, deferrable: unpaid})
+		change = usage{firm: growth, deferrable: unpaid}
 	case cached:
-		a.pool.add(a.group, usage{cached: growth})
+		change = usage{cached: growth}
 	}
+	if a.offHeap {
+		change.offHeap = growth
+	}
+	a.pool.add(a.group, change)
 	if growth <= 0 { // a release within the minimum also makes room
 		a.pool.wakeWaiters()
 	}

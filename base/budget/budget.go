@@ -73,6 +73,7 @@ type usage struct {
 	firm       int64
 	deferrable int64 // the part of firm that deferrable accounts hold beyond what they prepaid
 	cached     int64
+	offHeap    int64 // the part of firm and cached that is outside the Go heap
 }
 
 // New returns a Budget in which each resource is [Unlimited].
@@ -108,6 +109,17 @@ func (b *Budget) Usage(r Resource) (used, limit int64) {
 	defer b.mu.Unlock()
 	p := &b.pools[r]
 	return p.total.firm + p.total.cached, p.limit
+}
+
+// FollowOffHeap calls report with the sum of the accounts that [Account.OffHeap] has marked, immediately and after each
+// change. It replaces any earlier function. report runs while the budget is locked, so it must be fast and must not use
+// the budget.
+func (b *Budget) FollowOffHeap(report func(bytes int64)) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	p := &b.pools[Memory]
+	p.onOffHeap = report
+	report(p.total.offHeap)
 }
 
 // A Group holds the accounts of one mount or service. All groups of a tenant draw on one share.
@@ -190,7 +202,7 @@ func (g *Group) Close() {
 	for r := range b.pools {
 		p := &b.pools[r]
 		u := g.usage[r]
-		p.add(g, usage{firm: -u.firm, deferrable: -u.deferrable, cached: -u.cached})
+		p.add(g, usage{firm: -u.firm, deferrable: -u.deferrable, cached: -u.cached, offHeap: -u.offHeap})
 		p.wakeWaiters()
 		for a := range p.watchers {
 			if a.group == g {

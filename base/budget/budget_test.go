@@ -320,3 +320,30 @@ func TestLargestReservationCanBeRepeated(t *testing.T) {
 		}
 	})
 }
+
+func TestOffHeapChargesAreReported(t *testing.T) {
+	b := limited(1 << 20)
+	var reported int64
+	expect := func(want int64) {
+		t.Helper()
+		if reported != want {
+			t.Errorf("reported %d, want %d", reported, want)
+		}
+	}
+	tenant := b.Open("tenant")
+	log := tenant.Account(Memory).OffHeap()
+	log.Charge(100)
+	b.FollowOffHeap(func(bytes int64) { reported = bytes })
+	expect(100)
+	b.Open(Admin).Cache(Memory).OffHeap().Set(50)
+	expect(150)
+	tenant.Account(Memory).Charge(1000)
+	log.Charge(2 << 20) // refused
+	expect(150)
+	log.Release(30)
+	expect(120)
+	tenant.Close()
+	expect(50)
+	log.Set(0)
+	expect(50)
+}

@@ -32,6 +32,8 @@ type pool struct {
 	signaled time.Time
 	refused  refusal       // the last charge that failed only because of caches
 	released chan struct{} // closed at the next release; nil without waiters
+
+	onOffHeap func(bytes int64) // see Budget.FollowOffHeap
 }
 
 func (p *pool) fraction(f float64) int64 { return int64(f * float64(p.limit)) }
@@ -105,6 +107,10 @@ func (p *pool) add(g *Group, change usage) {
 		u.firm += change.firm
 		u.deferrable += change.deferrable
 		u.cached += change.cached
+		u.offHeap += change.offHeap
+	}
+	if change.offHeap != 0 && p.onOffHeap != nil {
+		p.onOffHeap(p.total.offHeap)
 	}
 }
 

@@ -42,7 +42,7 @@ func (s *Store) Compact(ctx context.Context) error {
 	defer node.Close()
 	loan := node.Deferrable(budget.DiskBytes)
 	if s.lost {
-		loan = node.Deferrable(budget.Memory)
+		loan = node.Deferrable(budget.Memory).OffHeap()
 	}
 	err := charge(loan, !s.lost, roundUp(size+size/64, extentBytes)) // segments have unused ends
 	if err == nil {

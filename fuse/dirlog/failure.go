@@ -57,7 +57,7 @@ func (s *Store) Evacuate() error {
 	s.writeMu.Lock()
 	defer s.writeMu.Unlock()
 	s.fallBack(cause)
-	loan := s.spill.Accounts.Account(budget.Memory)
+	loan := s.spill.Accounts.Account(budget.Memory).OffHeap()
 	defer loan.Set(0)
 	err := CatchFault(func() error { return s.copyToSpill(loan) })
 	s.copying = false

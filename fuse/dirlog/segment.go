@@ -52,7 +52,7 @@ func (s *Store) account(g *segment) *budget.Account {
 	if g.onDisk {
 		return s.disk
 	}
-	return s.memory
+	return s.spilled
 }
 
 // guardIO runs an operation on g, with a timeout if g is on disk.

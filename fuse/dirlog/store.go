@@ -51,7 +51,8 @@ type Store struct {
 	firstTick time.Time       // time of tick 1
 	created   time.Time       // creation time of the log
 	onLost    func(error)     // called once if the log falls back to memory
-	memory    *budget.Account // for the heap and the spill
+	memory    *budget.Account // for the index on the heap
+	spilled   *budget.Account // for the segments in memory
 	disk      *budget.Account
 
 	evacuated atomic.Bool // Evacuate has made its attempt
@@ -196,6 +197,7 @@ func newStore(path string, f *os.File, now time.Time, spill Spill, onLost func(e
 		nextInSpill: spill.Offset,
 		dirs:        make(map[uint32]*Dir), byNode: make(map[uint64]*Dir),
 		memory: spill.Accounts.Account(budget.Memory), disk: spill.Accounts.Account(budget.DiskBytes),
+		spilled: spill.Accounts.Account(budget.Memory).OffHeap(),
 	}
 	s.segments.Store(new([]*segment))
 	return s
@@ -210,6 +212,7 @@ func (s *Store) Close() error {
 	s.lock()
 	defer s.unlock()
 	defer s.memory.Set(0)
+	defer s.spilled.Set(0)
 	defer s.disk.Set(0)
 	segments := *s.segments.Swap(new([]*segment))
 	if s.head != nil && !slices.Contains(segments, s.head) {

@@ -173,9 +173,12 @@ func (c *churn) check() {
 			c.Fatalf("held node %x is %+v, want %+v", id, got, want)
 		}
 	}
-	memory := c.s.Records()*entryBytes + allocatedBytes(c.spill.File)
+	memory := c.s.Records() * entryBytes
 	for _, d := range c.s.AllDirs() {
 		memory += dirCost(d.Prefix)
+	}
+	if spilled := allocatedBytes(c.spill.File); c.s.spilled.Used() < spilled {
+		c.Fatalf("charged %d bytes for a spill of %d", c.s.spilled.Used(), spilled)
 	}
 	const extentTree = 16 << 10 // the file system's own blocks
 	disk := allocatedBytes(c.s.File()) - extentTree
@@ -225,7 +228,7 @@ func TestRandomSweeps(t *testing.T) {
 		must(t, c.s.Compact(t.Context()))
 		c.restart()
 		c.check()
-		if used := c.s.memory.Used() + c.s.disk.Used(); c.s.Records() != 0 || used > 2*segmentBytes+minGarbageBytes {
+		if used := c.s.memory.Used() + c.s.spilled.Used() + c.s.disk.Used(); c.s.Records() != 0 || used > 2*segmentBytes+minGarbageBytes {
 			t.Errorf("%d records and %d bytes remain", c.s.Records(), used)
 		}
 	}

@@ -282,7 +282,7 @@ func (n *Node) buildCache() (err error) {
 		Geometry: n.geometry,
 		Disk:     diskTier(n.disks),
 		Arena:    n.arena,
-		Lender:   heapLender{n.budget.Open(budget.Admin).Cache(budget.Memory), n},
+		Lender:   n.budget.Open(budget.Admin).Cache(budget.Memory).OffHeap(),
 		Memory:   n.policy,
 		Peers:    n.cluster.peers,
 		Origin:   &cache.OriginFetcher{Geometry: n.geometry, Origins: origins, Arena: n.arena},

@@ -15,6 +15,8 @@ import (
 const (
 	// Mounts get 1/descriptorShare of the file descriptors. The cache disks take a quarter, and connections the rest.
 	descriptorShare = 4
+	// heapLimitStep keeps changes of the heap limit rare, because each stops the world.
+	heapLimitStep = 1 << 20
 )
 
 // allocateMemory divides the memory limit among the arena, the reply buffers and the Go heap.
@@ -54,28 +56,19 @@ func (n *Node) allocateMemory() (err error) {
 
 // FollowHeapLimit calls set with the Go heap limit in bytes, immediately and after each change. The caller should pass
 // the value to [runtime/debug.SetMemoryLimit]. The node does not do so itself, because the setting is process-wide.
+//
+// The limit falls by what the budget holds outside the heap: borrowed buffers, and directory logs that are not on a
+// disk. Otherwise garbage would fill the same memory a second time.
 func (n *Node) FollowHeapLimit(set func(bytes int64)) {
-	n.setHeapLimit.Store(&set)
-	set(n.shares.GoMemLimit)
-}
-
-// A heapLender lets the cache borrow heap memory that mounts are not using. It lowers the heap limit by that amount.
-type heapLender struct {
-	*budget.Account
-	node *Node
-}
-
-func (l heapLender) Set(bytes int64) bool {
-	if bytes == l.Used() {
-		return true
-	}
-	if !l.Account.Set(bytes) {
-		return false
-	}
-	if set := l.node.setHeapLimit.Load(); set != nil {
-		(*set)(l.node.shares.GoMemLimit - bytes)
-	}
-	return true
+	var current int64
+	n.budget.FollowOffHeap(func(bytes int64) {
+		bytes = min(bytes, n.shares.MountBytes) // resumed mounts can exceed the budget
+		limit := n.shares.GoMemLimit - bytes/heapLimitStep*heapLimitStep
+		if limit != current {
+			current = limit
+			set(limit)
+		}
+	})
 }
 
 // GarbageBytes returns the heap memory that is reserved for garbage and the node's own tables. Tenants cannot use it.

@@ -68,7 +68,6 @@ type Node struct {
 	buffers       *kernel.Buffers // shared by all mounts
 	shares        sizing.Memory   // of the memory limit
 	garbageBytes  int64
-	setHeapLimit  atomic.Pointer[func(int64)] // see FollowHeapLimit
 	metadataBytes int64
 	origins       *origin.Pool
 	auth          *auth.Authorizer
