@@ -1,10 +1,14 @@
 package fuse
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
+	"runtime"
 	"testing"
+	"time"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/base/budget"
@@ -72,7 +76,7 @@ func TestMountsOfATenantHaveOneShare(t *testing.T) {
 }
 
 func TestMountsAreCharged(t *testing.T) {
-	limits := map[budget.Resource]int64{budget.Memory: 2 << 20, budget.Descriptors: 64, budget.Inodes: 32}
+	limits := map[budget.Resource]int64{budget.Memory: 3 << 20, budget.Descriptors: 64, budget.Inodes: 32}
 	for r, limit := range limits {
 		b := limited(r, limit)
 		origin := shards(1)
@@ -96,6 +100,36 @@ func TestMountsAreCharged(t *testing.T) {
 		if used, _ := b.Usage(r); used != 0 {
 			t.Errorf("resource %d: %d still charged", r, used)
 		}
+	}
+}
+
+// A lookup that waits for the origin can hold several goroutines, so a tenant's share must allow only a few.
+func TestWaitingLookupsAreCharged(t *testing.T) {
+	const limit, lookups, leastLookupBytes = 8 << 20, 200, 64 << 10
+	origin := newOrigin()
+	for i := range lookups {
+		origin.put(fmt.Sprint(i), nil)
+	}
+	m := mount(t, origin, asTenant(limited(budget.Memory, limit), "t"))
+	endOutage := origin.startOutage()
+	var callers errgroup.Group
+	for i := range lookups {
+		callers.Go(func() error { return unix.Stat(m.path(fmt.Sprint(i)), new(unix.Stat_t)) })
+	}
+	for deadline := time.Now().Add(time.Minute); origin.blocked.Load() == 0 && time.Now().Before(deadline); {
+		time.Sleep(time.Millisecond)
+	}
+	time.Sleep(300 * time.Millisecond) // lets further lookups arrive
+
+	stacks := make([]byte, 16<<20)
+	stacks = stacks[:runtime.Stack(stacks, true)]
+	waiting := bytes.Count(stacks, []byte("(*fileSystem).Lookup("))
+	if waiting == 0 || waiting*leastLookupBytes > limit/2 {
+		t.Errorf("%d lookups wait at once within a budget of %d bytes", waiting, limit)
+	}
+	endOutage()
+	if err := callers.Wait(); err != nil {
+		t.Error(err)
 	}
 }
 

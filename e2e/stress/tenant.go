@@ -19,6 +19,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"github.com/shardwell/shardwell/e2e/dataset"
+	"github.com/shardwell/shardwell/fuse/kernel"
 )
 
 // kubeletTimeout is the kubelet's timeout for a CSI call.
@@ -68,6 +69,10 @@ func (t *tenant) publishWith(ctx context.Context, attributes, secrets map[string
 	_, err = t.run.driver.Node.NodePublishVolume(ctx, req)
 	if err != nil && ctx.Err() == nil { // after a timeout, the volume may exist
 		return "", err
+	}
+	if err == nil {
+		// The origin runs in this process, which a POLL would freeze while it is queued behind requests to the origin.
+		_ = kernel.DisablePoll(req.TargetPath) // the volume may be too busy, and works without this
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -187,15 +187,24 @@ func (c *Conn) serveInline(req []byte) (served bool) {
 	return true
 }
 
-// handlerBytes approximates the stack and context of a request's goroutine.
-const handlerBytes = 8 << 10
+// The memory of a request that waits for the origin. Most of it is stacks, which average 12 KiB.
+const (
+	// handlerBytes covers a request's goroutine, and the one that fetches for it.
+	handlerBytes = 32 << 10
+	// lookupBytes replaces handlerBytes for a LOOKUP. An unknown name could be a file or a directory, so it needs two
+	// requests to the origin, each of which has three goroutines.
+	lookupBytes = 80 << 10
+)
+
+// initialStackBytes is enough for a READ of cached data.
+const initialStackBytes = 8 << 10
 
 // MemoryBytes returns the memory that a connection needs, in bytes. buffer is the size of its read buffer, and request
 // is the cost of serving its largest request. If the caller reserves request bytes in Config.Requests, the connection
 // never waits for other mounts to free memory.
 func MemoryBytes(writable bool) (buffer, request int64) {
 	buffer = handover.SlotBytes(maxRequestBytes(writable))
-	return buffer, handlerBytes + buffer
+	return buffer, max(handlerBytes+buffer, lookupBytes+handover.SlotBytes(requestBytes))
 }
 
 func maxRequestBytes(writable bool) int {
@@ -230,6 +239,9 @@ func (c *Conn) release(n int64) {
 // store for the slot with the message.
 func (c *Conn) startHandler(ctx context.Context, r *request, size int, store func() handover.Slot) bool {
 	cost := handlerBytes + handover.SlotBytes(size)
+	if r.header.Opcode == opLookup {
+		cost = lookupBytes + handover.SlotBytes(size)
+	}
 	if !c.acquire(ctx, cost) {
 		c.inflight.remove(r)
 		return false
@@ -244,12 +256,12 @@ func (c *Conn) startHandler(ctx context.Context, r *request, size int, store fun
 	return true
 }
 
-// growStack gives a new goroutine a stack of handlerBytes while it has few frames to move. Growing it
+// growStack gives a new goroutine a stack of initialStackBytes while it has few frames to move. Growing it
 // step by step in the middle of a READ took a tenth of the daemon's time for cached reads of 128 KiB.
 //
 //go:noinline
 func growStack() {
-	var frame [handlerBytes / 2]byte
+	var frame [initialStackBytes / 2]byte
 	runtime.KeepAlive(&frame)
 }
 
