@@ -49,7 +49,8 @@ func Quantile(samples []Sample, q float64) Sample {
 
 // sample measures all nodes until ctx ends.
 func (r *run) sample(ctx context.Context) error {
-	worst := 1.0
+	worstMemory := 1.0
+	worstDisk := 1.0
 	for ctx.Err() == nil {
 		for i := range nodes {
 			s, err := r.measure(i)
@@ -58,17 +59,31 @@ func (r *run) sample(ctx context.Context) error {
 			}
 			r.mu.Lock()
 			r.result.Samples = append(r.result.Samples, s)
-			use := max(s.Memory, s.Disk)
-			if use > worst {
-				worst = use
-				excess := fmt.Sprintf("%+v during %v; named KiB: %v", s, r.current, r.disks[i].usage())
-				r.result.Excesses = append(r.result.Excesses, excess)
-			}
 			r.mu.Unlock()
+			if s.Memory > worstMemory {
+				worstMemory = s.Memory
+				parts, err := r.describeMemory(i)
+				if err != nil {
+					parts = err.Error()
+				}
+				r.recordExcess(s, parts)
+			}
+			if s.Disk > worstDisk {
+				worstDisk = s.Disk
+				r.recordExcess(s, fmt.Sprint("named KiB: ", r.disks[i].usage()))
+			}
 		}
 		pause(ctx, sampleInterval)
 	}
 	return nil
+}
+
+// recordExcess notes a sample above a limit, with what the excess consists of.
+func (r *run) recordExcess(s Sample, parts string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	excess := fmt.Sprintf("%s %+v during %v; %s", time.Now().Format(time.TimeOnly), s, r.current, parts)
+	r.result.Excesses = append(r.result.Excesses, excess)
 }
 
 // measure returns the present use of a node.
