@@ -26,6 +26,7 @@ func (s *Session) admit() error {
 	g := c.Budget.Open(c.Tenant)
 	s.accounts = g
 	s.requests = g.Deferrable(budget.Memory)
+	s.lookups = g.Deferrable(budget.Memory)
 	buffer, request := kernel.MemoryBytes(c.Writable)
 	for _, need := range []struct {
 		account *budget.Account
@@ -34,6 +35,7 @@ func (s *Session) admit() error {
 	}{
 		{g.Account(budget.Memory), mountBytes + buffer, "--memory"},
 		{s.requests, request, "--memory"},
+		{s.lookups, kernel.LookupBytes, "--memory"},
 		{g.Account(budget.Descriptors), mountDescriptors, "limit on open files"},
 		{g.Account(budget.Inodes), mountInodes, "free inodes"},
 	} {

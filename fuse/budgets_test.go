@@ -104,13 +104,20 @@ func TestMountsAreCharged(t *testing.T) {
 }
 
 // A lookup that waits for the origin can hold several goroutines, so a tenant's share must allow only a few.
+// The others must not keep the mount from serving cached files.
 func TestWaitingLookupsAreCharged(t *testing.T) {
-	const limit, lookups, leastLookupBytes = 8 << 20, 200, 64 << 10
+	const limit, lookups, leastLookupBytes = 16 << 20, 200, 64 << 10
 	origin := newOrigin()
 	for i := range lookups {
 		origin.put(fmt.Sprint(i), nil)
 	}
+	origin.put("cached", []byte("data"))
 	m := mount(t, origin, asTenant(limited(budget.Memory, limit), "t"))
+	cached, err := unix.Open(m.path("cached"), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Close(cached)
 	endOutage := origin.startOutage()
 	var callers errgroup.Group
 	for i := range lookups {
@@ -126,6 +133,10 @@ func TestWaitingLookupsAreCharged(t *testing.T) {
 	waiting := bytes.Count(stacks, []byte("(*fileSystem).Lookup("))
 	if waiting == 0 || waiting*leastLookupBytes > limit/2 {
 		t.Errorf("%d lookups wait at once within a budget of %d bytes", waiting, limit)
+	}
+	rescue := time.AfterFunc(10*time.Second, endOutage)
+	if _, err := unix.Read(cached, make([]byte, 4)); err != nil || !rescue.Stop() {
+		t.Errorf("a read failed, or waited for the lookups: %v", err)
 	}
 	endOutage()
 	if err := callers.Wait(); err != nil {

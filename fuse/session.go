@@ -41,6 +41,7 @@ type Session struct {
 	ownsState bool
 	accounts  *budget.Group
 	requests  *budget.Account // memory for requests in progress
+	lookups   *budget.Account // further memory for lookups in progress
 
 	dir       atomic.Pointer[string]
 	device    string // "major:minor"; set before dir

@@ -65,6 +65,7 @@ func (s *Session) openWritable() (err error) {
 			HoldsKilled:   f.HoldsKilled,
 			NoPassthrough: c.NoPassthrough,
 			Requests:      s.requests,
+			Lookups:       s.lookups,
 			Readers:       s.accounts.Deferrable(budget.Memory),
 		})
 	}

@@ -118,6 +118,22 @@ func (a *Account) Wait(ctx context.Context, n int64) error {
 	})
 }
 
+// WaitSparing is like [Account.Wait] for an account from [Group.Deferrable], but leaves as much room for the tenant's
+// other deferrable accounts as this one uses. It waits even if n can never fit, so the caller should prepay n.
+func (a *Account) WaitSparing(ctx context.Context, n int64) error {
+	if a == nil {
+		return nil
+	}
+	return a.await(ctx, func() (bool, error) {
+		if a.group.closed {
+			return false, ErrExhausted
+		}
+		used := a.used + n
+		leavesRoom := used <= a.minimum || a.pool.fitsDeferrable(a.group.tenant, n+used)
+		return leavesRoom && a.resize(used, a.minimum), nil
+	})
+}
+
 // WaitShare charges n. If n does not fit now, but would fit without the other tenants, WaitShare waits up to three
 // seconds for room. It returns [ErrExhausted] if it cannot charge n, and ctx.Err() if ctx is done first.
 func (a *Account) WaitShare(ctx context.Context, n int64) error {

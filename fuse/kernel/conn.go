@@ -64,6 +64,7 @@ type Config struct {
 	OnInit  func() // called on the read loop after the reply to INIT
 
 	Requests *budget.Account // memory for requests in progress; see MemoryBytes
+	Lookups  *budget.Account // further memory for lookups in progress; see LookupBytes
 	Readers  *budget.Account // memory for the buffers of additional read loops
 
 	// HoldsKilled, if set, lets a FLUSH request outlast [ExitGrace] although its caller was killed. It receives the
@@ -108,6 +109,7 @@ type Conn struct {
 	slots      chan struct{} // semaphore of MaxInFlightRequests
 	private    chan struct{} // semaphore of maxPrivateBuffers
 	quarantine chan struct{} // semaphore of one; see isolate
+	nextLookup chan struct{} // semaphore of one, so that only the first waiting lookup watches the budget
 	handlers   sync.WaitGroup
 }
 
@@ -123,6 +125,7 @@ func New(cfg Config) (*Conn, error) {
 		slots:      make(chan struct{}, MaxInFlightRequests),
 		private:    make(chan struct{}, maxPrivateBuffers),
 		quarantine: make(chan struct{}, 1),
+		nextLookup: make(chan struct{}, 1),
 	}
 	if request, reply := cfg.State.Init(); request != nil {
 		if err := replayInit(c.proto, request, reply); err != nil {

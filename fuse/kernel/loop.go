@@ -187,24 +187,23 @@ func (c *Conn) serveInline(req []byte) (served bool) {
 	return true
 }
 
-// The memory of a request that waits for the origin. Most of it is stacks, which average 12 KiB.
+// The memory of a request, most of which is stacks.
 const (
-	// handlerBytes covers a request's goroutine, and the one that fetches for it.
-	handlerBytes = 32 << 10
-	// lookupBytes replaces handlerBytes for a LOOKUP. An unknown name could be a file or a directory, so it needs two
-	// requests to the origin, each of which has three goroutines.
-	lookupBytes = 80 << 10
+	// initialStackBytes is enough for a READ of cached data, and for a LOOKUP that waits for its turn.
+	initialStackBytes = 8 << 10
+	// handlerBytes approximates the stack and context of a request that waits for the origin.
+	handlerBytes = 16 << 10
+	// LookupBytes is what each LOOKUP in progress charges to Config.Lookups. An unknown name could be a file or a
+	// directory, so it needs two requests to the origin, each of which has three goroutines.
+	LookupBytes = 64 << 10
 )
-
-// initialStackBytes is enough for a READ of cached data.
-const initialStackBytes = 8 << 10
 
 // MemoryBytes returns the memory that a connection needs, in bytes. buffer is the size of its read buffer, and request
 // is the cost of serving its largest request. If the caller reserves request bytes in Config.Requests, the connection
 // never waits for other mounts to free memory.
 func MemoryBytes(writable bool) (buffer, request int64) {
 	buffer = handover.SlotBytes(maxRequestBytes(writable))
-	return buffer, max(handlerBytes+buffer, lookupBytes+handover.SlotBytes(requestBytes))
+	return buffer, handlerBytes + buffer
 }
 
 func maxRequestBytes(writable bool) int {
@@ -240,7 +239,7 @@ func (c *Conn) release(n int64) {
 func (c *Conn) startHandler(ctx context.Context, r *request, size int, store func() handover.Slot) bool {
 	cost := handlerBytes + handover.SlotBytes(size)
 	if r.header.Opcode == opLookup {
-		cost = lookupBytes + handover.SlotBytes(size)
+		cost = initialStackBytes + handover.SlotBytes(size)
 	}
 	if !c.acquire(ctx, cost) {
 		c.inflight.remove(r)
@@ -268,10 +267,26 @@ func growStack() {
 // handle serves r and removes it from c.inflight.
 func (c *Conn) handle(r *request, message []byte) {
 	r.bytes = message
+	if r.header.Opcode == opLookup && c.chargeLookup(r.ctx) {
+		defer c.cfg.Lookups.Release(LookupBytes)
+	}
 	errno := c.serve(r)
 	c.cfg.Stats.observe(r.header.Opcode, r.start, errno)
 	c.cfg.Stats.countBytes(r, errno)
 	c.inflight.remove(r)
+}
+
+// chargeLookup waits for the memory of a LOOKUP. It returns false if ctx is done first, and the request then ends
+// without waiting for the origin. The read loop must not wait instead, because it would miss interrupts and the reads
+// of cached files.
+func (c *Conn) chargeLookup(ctx context.Context) bool {
+	select {
+	case c.nextLookup <- struct{}{}:
+	case <-ctx.Done():
+		return false
+	}
+	defer func() { <-c.nextLookup }()
+	return c.cfg.Lookups.WaitSparing(ctx, LookupBytes) == nil
 }
 
 // serve replies to r. A panic or memory fault fails only this request.

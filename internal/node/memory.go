@@ -15,8 +15,6 @@ import (
 const (
 	// Mounts get 1/descriptorShare of the file descriptors. The cache disks take a quarter, and connections the rest.
 	descriptorShare = 4
-	// heapLimitStep keeps changes of the heap limit rare, because each stops the world.
-	heapLimitStep = 1 << 20
 )
 
 // allocateMemory divides the memory limit among the arena, the reply buffers and the Go heap.
@@ -60,14 +58,8 @@ func (n *Node) allocateMemory() (err error) {
 // The limit falls by what the budget holds outside the heap: borrowed buffers, and directory logs that are not on a
 // disk. Otherwise garbage would fill the same memory a second time.
 func (n *Node) FollowHeapLimit(set func(bytes int64)) {
-	var current int64
 	n.budget.FollowOffHeap(func(bytes int64) {
-		bytes = min(bytes, n.shares.MountBytes) // resumed mounts can exceed the budget
-		limit := n.shares.GoMemLimit - bytes/heapLimitStep*heapLimitStep
-		if limit != current {
-			current = limit
-			set(limit)
-		}
+		set(n.shares.GoMemLimit - min(bytes, n.shares.MountBytes)) // resumed mounts can exceed the budget
 	})
 }
 
