@@ -347,3 +347,23 @@ func TestOffHeapChargesAreReported(t *testing.T) {
 	log.Set(0)
 	expect(50)
 }
+
+func TestWaitSparingLeavesAsMuchAsItUses(t *testing.T) {
+	const step = 4 << 10
+	tenant := limited(16 << 20).Open("tenant")
+	sparing := tenant.Deferrable(Memory)
+	sparing.Prepay(step)
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel() // a charge that would wait fails instead
+	for sparing.WaitSparing(ctx, step) == nil {
+	}
+	used := sparing.Used()
+	if left := fill(tenant.Deferrable(Memory)); left < used-2*step || left > used+2*step {
+		t.Errorf("the account uses %d bytes, and leaves %d", used, left)
+	}
+	sparing.Set(0)
+	fill(tenant.Account(Memory))
+	if err := sparing.WaitSparing(ctx, step); err != nil {
+		t.Errorf("the prepaid charge failed in a full share: %v", err)
+	}
+}
