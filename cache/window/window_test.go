@@ -312,13 +312,14 @@ func TestOnlyAFreeDistantPathGetsMoreRequests(t *testing.T) {
 		want int64
 	}{
 		{objstore.Path{RoundTrip: far}, 400e6, 2 * maxDistantRequests},
+		{objstore.Path{RoundTrip: far}, 90e6, maxDistantRequests},
 		{objstore.Path{RoundTrip: far}, 0.5e6, 0},
 		{objstore.Path{RoundTrip: far, Queue: time.Second}, 100e6, 0},
 		{objstore.Path{RoundTrip: far, Throttled: true}, 100e6, 0},
 		{objstore.Path{RoundTrip: time.Millisecond}, 100e6, 0},
 	} {
 		s := simulation{Window: New(geometry), now: time.Unix(0, 0)}
-		s.transfer(path{tt.link, 80e6, far}, 32*chunkBytes)
+		s.transfer(path{tt.link, 80e6, far}, max(32, int(3*tt.link/chunkBytes))*chunkBytes)
 		s.SetPath(s.now, tt.path)
 		if got := s.distantRequests(); max(got, MinRequests) != max(tt.want, MinRequests) {
 			t.Errorf("%+v: %d requests", tt, got)
