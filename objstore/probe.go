@@ -48,6 +48,7 @@ type ProbeOptions struct {
 // an error that wraps [errors.ErrUnsupported].
 func Probe(ctx context.Context, w Publisher, opts ProbeOptions) (Capabilities, error) {
 	p := &prober{w: w, dir: opts.Dir}
+	defer p.aborts.Wait()
 	found, err := p.findForms(ctx)
 	if err == nil && found.DeniesDeletion() {
 		if opts.Register {
@@ -92,8 +93,9 @@ func ProbeAccess(ctx context.Context, w Publisher, dir string, c Capabilities) b
 
 // A prober holds the state of one [Probe].
 type prober struct {
-	w   Publisher
-	dir string
+	w      Publisher
+	dir    string
+	aborts sync.WaitGroup // of refused uploads, for which no trial waits
 
 	mu   sync.Mutex
 	keys []string // of the temporary objects
@@ -376,7 +378,7 @@ func (p *prober) uploadRandom(ctx context.Context, w Publisher, key, previous st
 	}
 	info, err := w.Complete(ctx, key, token, previous)
 	if err != nil {
-		_ = w.Abort(ctx, key, token) // a mount does not need the permission to abort
+		p.aborts.Go(func() { _ = w.Abort(ctx, key, token) }) // a mount does not need the permission to abort
 	}
 	return info, err
 }
