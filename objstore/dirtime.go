@@ -34,8 +34,17 @@ func DirTime(ctx context.Context, m Metadata, q Query, dir string) (time.Time, e
 	if !errors.Is(err, ErrNotExist) && !errors.Is(err, ErrPermission) {
 		return marker.ModTime, err
 	}
+	return firstObjectTime(ctx, m, q, dir, maxTimeListings)
+}
+
+// DirTimeBelow is like [DirTime] for a directory whose listing is known to begin with the prefix subdir.
+func DirTimeBelow(ctx context.Context, m Metadata, q Query, subdir string) (time.Time, error) {
+	return firstObjectTime(ctx, m, q, subdir, maxTimeListings-1)
+}
+
+func firstObjectTime(ctx context.Context, m Metadata, q Query, dir string, listings int) (time.Time, error) {
 	req := ListRequest{Prefix: dir, Delimiter: "/", Limit: 1}
-	for range maxTimeListings {
+	for range listings {
 		page, _, err := m.List(ctx, q, req)
 		switch {
 		case errors.Is(err, ErrPermission):

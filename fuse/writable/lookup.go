@@ -161,7 +161,12 @@ func (r resolver) isUnlinking(h *gofuse.InHeader) bool {
 func (c *core) findDirTime(ctx context.Context, key string, known state, e *entry) (err error) {
 	lacksTime := e.Kind == tree.Dir && e.ModTime.IsZero()
 	isNew := e.marked || !known.isDir()
-	if lacksTime && (isNew || !c.cfg.Bucket.IsObjectStore()) {
+	isObjectStore := c.cfg.Bucket.IsObjectStore()
+	switch {
+	case !lacksTime || (isObjectStore && !isNew):
+	case isObjectStore && e.firstBelow != "":
+		e.ModTime, err = objstore.DirTimeBelow(ctx, c.cfg.Metadata, c.origin.query(), e.firstBelow)
+	default:
 		e.ModTime, err = objstore.DirTime(ctx, c.cfg.Metadata, c.origin.query(), key+"/")
 	}
 	return err

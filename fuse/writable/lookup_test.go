@@ -157,7 +157,7 @@ func TestRequestsOfALookup(t *testing.T) {
 		{key: "file", hints: "restore, file system", requests: 2},
 		{key: "dir", hints: "unlinking, listed", known: dir, requests: 1},
 		{key: "dir", hints: "sibling, confirmed", known: dir, keepsNode: true},
-		{key: "dir", hints: "sibling", requests: 7}, // two lookups, and the search for its time
+		{key: "dir", hints: "sibling", requests: 5}, // two lookups, and the search for its time
 		{key: "missing", hints: "restore, unlinking", requests: 2},
 		{key: "missing", known: failed, requests: 2},
 		{key: "missing", hints: "unlinking", known: failed, requests: 2, keepsNode: true},
