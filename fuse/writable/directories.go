@@ -221,6 +221,7 @@ func (d directories) WaitDir(ctx context.Context, in *gofuse.ReadIn) gofuse.Stat
 	if d.listings.get(in.Fh) != nil && in.Offset != 0 {
 		return gofuse.OK
 	}
+	defer d.scans.noteListing(in.Pid, time.Now())
 	defer d.lockNode(in.NodeId)()
 	s := d.nodes.state(d.nodes.get(in.NodeId))
 	if !s.isDir() {

@@ -69,6 +69,7 @@ type scans struct {
 
 	mu      sync.Mutex
 	byDir   *simplelru.LRU[string, *scan]
+	walkers *simplelru.LRU[uint32, time.Time] // by thread: the end of its latest stat or listing within a series
 	running int
 }
 
@@ -78,7 +79,24 @@ func newScans(memory *budget.Account) *scans {
 		ended.expiry.Stop()
 		memory.Release(ended.bytes)
 	})
+	s.walkers, _ = simplelru.NewLRU[uint32, time.Time](maxScans, nil)
 	return s
+}
+
+// isWalking reports whether a call that began at the given time continues the thread's series of stats, as when du
+// enters or leaves a directory. It requires s.mu.
+func (s *scans) isWalking(thread uint32, began time.Time) bool {
+	last, _ := s.walkers.Peek(thread)
+	return began.Sub(last) <= maxStatGap
+}
+
+// noteListing keeps the time of a listing from counting as a pause in the thread's series.
+func (s *scans) noteListing(thread uint32, began time.Time) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.isWalking(thread, began) {
+		s.walkers.Add(thread, time.Now())
+	}
 }
 
 // begin starts a scan of dir, unless memory is short. The scan ends after aheadValidity without a stat.
@@ -132,9 +150,9 @@ func (s *scans) find(key string) (*scan, int) {
 
 // noteStat records a stat of the name at position i, which began at the given time. It returns the name's result, or
 // nil if it has no valid one.
-func (s *scan) noteStat(i int, now epoch, began time.Time) *aheadResult {
+func (s *scan) noteStat(i int, now epoch, began time.Time, isWalking bool) *aheadResult {
 	result, _ := s.results.Peek(i)
-	hasPaused := began.Sub(s.last) > maxStatGap
+	hasPaused := began.Sub(s.last) > maxStatGap && !isWalking
 	isExpired := result != nil && time.Since(result.began) >= aheadValidity
 	isOld := hasPaused && time.Since(s.listedAt) >= aheadValidity
 	mustRestart := isExpired || isOld || now != s.epoch
@@ -145,6 +163,9 @@ func (s *scan) noteStat(i int, now epoch, began time.Time) *aheadResult {
 	if hasPaused || mustRestart {
 		s.series = 0
 		s.credit = 0
+	}
+	if isWalking && s.previous < 0 {
+		s.series = 1 // it has begun in another directory
 	}
 	s.names[i].taken = true
 	if i == s.previous {
@@ -184,6 +205,9 @@ func (r resolver) statAhead(
 		r.scans.mu.Lock()
 		defer r.scans.mu.Unlock()
 		s.last = time.Now()
+		if s.series > 1 {
+			r.scans.walkers.Add(h.Pid, s.last)
+		}
 	}
 	now := r.epochOf(ctx, dir)
 	if now == (epoch{}) {
@@ -191,7 +215,7 @@ func (r resolver) statAhead(
 		return nil, confirmation{}, ended
 	}
 	r.scans.mu.Lock()
-	result := s.noteStat(i, now, began)
+	result := s.noteStat(i, now, began, r.scans.isWalking(h.Pid, began))
 	r.lookAhead(s, dir, i)
 	r.scans.mu.Unlock()
 	if result == nil {

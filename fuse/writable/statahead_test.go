@@ -106,6 +106,47 @@ func TestStatsAfterAListingOverlap(t *testing.T) {
 	})
 }
 
+// walk calls stat for everything below a directory, as du does, and returns the number of files.
+func (l lister) walk(dir uint64, pause time.Duration) (files int) {
+	header := gofuse.InHeader{NodeId: dir, Caller: gofuse.Caller{Pid: statThread}}
+	l.fs.WaitDir(context.Background(), &gofuse.ReadIn{InHeader: header, Fh: dir})
+	for _, e := range l.fs.directories.listings.get(dir) {
+		if e.Name == "." || e.Name == ".." {
+			continue
+		}
+		var out gofuse.EntryOut
+		l.fs.Lookup(nil, &header, e.Name, &out)
+		time.Sleep(pause)
+		if out.IsDir() {
+			files += l.walk(out.NodeId, pause)
+		} else {
+			files += int(out.Size)
+		}
+	}
+	return files
+}
+
+// A directory costs a tree walk its listing and one round of stats. A slow walk gets no lookups ahead.
+func TestASeriesContinuesInTheNextDirectory(t *testing.T) {
+	const dirs, filesPerDir = 40, 5
+	for pause, want := range map[time.Duration][2]int{
+		0:              {2 * dirs, 2*dirs + 10},
+		2 * maxStatGap: {2 * dirs * (filesPerDir + 1), 3 * dirs * (filesPerDir + 1)},
+	} {
+		runLister(t, "%d/0.jpg", dirs, func(t *testing.T, l lister) {
+			for i := range dirs * filesPerDir {
+				l.mem.Put(fmt.Sprintf("%d/%d.jpg", i/filesPerDir, i%filesPerDir), []byte{1})
+			}
+			start := time.Now()
+			files := l.walk(gofuse.FUSE_ROOT_ID, pause)
+			trips := int(time.Since(start) / roundTrip)
+			if files != dirs*filesPerDir || trips < want[0] || trips > want[1] {
+				t.Errorf("pauses of %v: %d files in %d round trips, want %d to %d", pause, files, trips, want[0], want[1])
+			}
+		})
+	}
+}
+
 func TestLookupsAheadWasteLittle(t *testing.T) {
 	const stats = 50
 	const alone = 2*stats + 1 // a HEAD and a LIST for each, and a listing of the siblings
