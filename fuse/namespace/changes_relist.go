@@ -59,9 +59,11 @@ func (ls *lister) relistUntilUnchanged(ctx context.Context, d *directory) error 
 // relist lists d from pages that were requested at notBefore or later. It gives up if d has become too large.
 func (ls *lister) relist(ctx context.Context, d *directory, notBefore time.Time) error {
 	l := newListing(d.log, ls.src.Rules)
-	req := objstore.ListRequest{Prefix: d.log.Prefix, Delimiter: "/"}
-	for l.count <= maxRelistedNames {
-		if err := ls.listPage(ctx, d, l, &req, time.Since(notBefore)); err != nil || req.Token == "" {
+	list := func(ctx context.Context, req objstore.ListRequest) (objstore.Page, error) {
+		return ls.listPage(ctx, d, l, req, time.Since(notBefore))
+	}
+	for _, err := range d.pages(ctx, list) {
+		if err != nil || l.count > maxRelistedNames {
 			return err
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -229,21 +230,33 @@ func (ls *lister) start(d *directory) *listing {
 }
 
 func (ls *lister) run(ctx context.Context, d *directory, l *listing, allowStale bool) error {
-	req := objstore.ListRequest{Prefix: d.log.Prefix, Delimiter: "/"}
-	for {
-		gen := d.log.Generation()
-		page, at, err := ls.src.list(ctx, req, ls.src.maxAge.page, allowStale)
+	var gen dirlog.Generation // of d before the latest request
+	var at time.Time          // when the latest page was current
+	list := func(ctx context.Context, req objstore.ListRequest) (page objstore.Page, err error) {
+		gen = d.log.Generation()
+		page, at, err = ls.src.list(ctx, req, ls.src.maxAge.page, allowStale)
 		if err != nil {
-			return fmt.Errorf("list %q: %w", req.Prefix, err)
+			return page, fmt.Errorf("list %q: %w", req.Prefix, err)
+		}
+		return page, nil
+	}
+	for page, err := range d.pages(ctx, list) {
+		if err != nil {
+			return err
 		}
 		if err := ls.addPage(d, l, page, at, gen); err != nil || page.Next == "" {
 			return err
 		}
-		req.Token = page.Next
 		if err := d.throttle(ctx, l); err != nil {
 			return err
 		}
 	}
+	return nil
+}
+
+// pages returns the pages that list the names in d.
+func (d *directory) pages(ctx context.Context, list objstore.ListFunc) iter.Seq2[objstore.Page, error] {
+	return objstore.Pages(ctx, list, objstore.ListRequest{Prefix: d.log.Prefix, Delimiter: "/"})
 }
 
 func (ls *lister) addPage(d *directory, l *listing, page objstore.Page, at time.Time, gen dirlog.Generation) error {
@@ -256,19 +269,18 @@ func (ls *lister) addPage(d *directory, l *listing, page objstore.Page, at time.
 	return ls.record(d, l, page, at, gen)
 }
 
-// listPage requests and records one page of a listing that has no readers, and advances req to the next page.
+// listPage requests and records one page of a listing that has no readers.
 func (ls *lister) listPage(
-	ctx context.Context, d *directory, l *listing, req *objstore.ListRequest, maxAge time.Duration,
-) error {
+	ctx context.Context, d *directory, l *listing, req objstore.ListRequest, maxAge time.Duration,
+) (objstore.Page, error) {
 	gen := d.log.Generation()
-	page, at, err := ls.src.list(ctx, *req, maxAge, false)
+	page, at, err := ls.src.list(ctx, req, maxAge, false)
 	if err != nil {
-		return err
+		return page, err
 	}
-	req.Token = page.Next
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return ls.record(d, l, page, at, gen)
+	return page, ls.record(d, l, page, at, gen)
 }
 
 // record stores a page and wakes the readers of l. d.mu must be held.

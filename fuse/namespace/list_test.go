@@ -1,12 +1,14 @@
 package namespace
 
 import (
+	"errors"
 	"slices"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/shardwell/shardwell/base/shorttest"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // scandir reads a directory as the kernel does, and pauses after each batch of 200 names.
@@ -123,6 +125,18 @@ func TestInternalObjectsAreFoundOnlyByName(t *testing.T) {
 			if got := f.statTree("d/.shardwell-unsaved"); !slices.Equal(got, internal[:1]) {
 				f.Errorf("the named directory has %q", got)
 			}
+		}
+	})
+}
+
+func TestListingFailsIfOriginRepeatsPage(t *testing.T) {
+	run(t, ModeTTL, nil, func(f fixture) {
+		f.origin.set(faults{latency: time.Second, pages: map[string]objstore.Page{"": {Next: "2"}, "2": {Next: "2"}}})
+		if _, err := f.readDir(RootID); !errors.Is(err, objstore.ErrInvalid) {
+			f.Errorf("readDir = %v, want %v", err, objstore.ErrInvalid)
+		}
+		if lists := f.origin.lists.Load(); lists != 2 {
+			f.Errorf("%d list requests, want 2", lists)
 		}
 	})
 }

@@ -203,16 +203,22 @@ func (w *walker) listDir(ctx context.Context, wk *walk, d *directory) error {
 	}
 	defer w.src.Listings.Release(listingBytes)
 	l := newListing(d.log, w.src.Rules)
-	req := objstore.ListRequest{Prefix: d.log.Prefix, Delimiter: "/"}
-	for {
+	list := func(ctx context.Context, req objstore.ListRequest) (page objstore.Page, err error) {
 		if err := wk.takePermit(ctx); err != nil {
-			return err
+			return page, err
 		}
-		err := w.usePermit(wk, func() error { return w.lister.listPage(ctx, d, l, &req, wk.maxAge) })
-		if err != nil || req.Token == "" {
+		err = w.usePermit(wk, func() (err error) {
+			page, err = w.lister.listPage(ctx, d, l, req, wk.maxAge)
+			return err
+		})
+		return page, err
+	}
+	for _, err := range d.pages(ctx, list) {
+		if err != nil {
 			return err
 		}
 	}
+	return nil
 }
 
 // listTree lists everything below d. One recursive listing has full pages, however small the directories are, but its
