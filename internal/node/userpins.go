@@ -22,8 +22,6 @@ import (
 // newMountInterval is how often the node looks for new mounts whose pins it should reload.
 const newMountInterval = 500 * time.Millisecond
 
-var errForceByUser = errors.New("--force evicts the data of other users: remove it, or ask an administrator")
-
 // escapePattern makes a URI a literal source of a warm-up.
 var escapePattern = strings.NewReplacer(`\`, `\\`, `*`, `\*`, `?`, `\?`, `[`, `\[`, `{`, `\{`, `}`, `\}`).Replace
 
@@ -32,14 +30,7 @@ func (n *Node) ApplyToDir(
 	ctx context.Context, user *fuse.User, dir string, action warm.Action, t *warm.Target,
 	report func(*warm.Status) error,
 ) error {
-	if t.GetForce() && user != nil {
-		return errForceByUser
-	}
-	return n.doJoined(ctx, func(ctx context.Context) error {
-		m, err := n.mounts.Containing(ctx, dir, user)
-		if err != nil {
-			return err
-		}
+	return n.doInMount(ctx, user, dir, t.GetForce(), func(ctx context.Context, m *mount.Mount) error {
 		ds := datasetOf(m, dir)
 		if user == nil && n.showsOwnCopy(m) { // a pin of the administrator reloads by itself, and serves outages
 			target := &warm.Target{

@@ -47,18 +47,28 @@ func (n *Node) StatusFor(ctx context.Context, uid uint32) (st *report.Status, er
 	return st, err
 }
 
-// WarmDir implements [control.DirWarmer].
-func (n *Node) WarmDir(
-	ctx context.Context, user *fuse.User, dir string, force bool, report func(*warm.Status) error,
+// doInMount is like doJoined for an action on the mount that contains dir. A nil user is the administrator, who alone
+// may use force.
+func (n *Node) doInMount(
+	ctx context.Context, user *fuse.User, dir string, force bool, action func(context.Context, *mount.Mount) error,
 ) error {
 	if force && user != nil {
-		return errForceByUser
+		return errors.New("--force evicts the data of other users: remove it, or ask an administrator")
 	}
 	return n.doJoined(ctx, func(ctx context.Context) error {
 		m, err := n.mounts.Containing(ctx, dir, user)
 		if err != nil {
 			return err
 		}
+		return action(ctx, m)
+	})
+}
+
+// WarmDir implements [control.DirWarmer].
+func (n *Node) WarmDir(
+	ctx context.Context, user *fuse.User, dir string, force bool, report func(*warm.Status) error,
+) error {
+	return n.doInMount(ctx, user, dir, force, func(ctx context.Context, m *mount.Mount) error {
 		if m.Tuning().CachePolicy == "none" {
 			return errors.New(m.Dir + " has the cache policy none: mount it with another to warm it")
 		}

@@ -3,6 +3,7 @@ package dir
 import (
 	"context"
 	"io/fs"
+	"os"
 
 	"golang.org/x/sys/unix"
 
@@ -21,12 +22,7 @@ func modeOf(ctx context.Context) uint32 {
 
 // SetMode implements [objstore.Namespace]. It keeps the bits that the daemon needs, and those that are no permissions.
 func (w *Writer) SetMode(_ context.Context, key string, mode uint32) error {
-	return w.locate(key, func(l location) error {
-		f, err := l.open(unix.O_RDONLY | unix.O_NONBLOCK)
-		if err != nil {
-			return err
-		}
-		defer f.Close()
+	return w.withFile(key, func(f *os.File, _ location) error {
 		var st unix.Stat_t
 		if err := unix.Fstat(int(f.Fd()), &st); err != nil {
 			return err

@@ -21,12 +21,7 @@ func markOpened(ctx context.Context, f *os.File) {
 
 // OpenedAt implements [objstore.Namespace].
 func (w *Writer) OpenedAt(_ context.Context, key string) (opened time.Time, err error) {
-	err = w.locate(key, func(l location) error {
-		f, err := l.open(unix.O_RDONLY | unix.O_NONBLOCK)
-		if err != nil {
-			return err
-		}
-		defer f.Close()
+	err = w.withFile(key, func(f *os.File, _ location) error {
 		text := make([]byte, len(time.RFC3339Nano))
 		n, _ := unix.Fgetxattr(int(f.Fd()), openedXattr, text) // -1 if there is none
 		opened = objstore.ParseTime(string(text[:max(n, 0)]))

@@ -64,12 +64,7 @@ func lustreSharesLocks() bool {
 
 // Load implements [objstore.Register].
 func (w *Writer) Load(ctx context.Context, key, known string, limit int64) (data []byte, current string, err error) {
-	err = w.locate(key, func(l location) error {
-		f, err := l.open(unix.O_RDONLY | unix.O_NONBLOCK)
-		if err != nil {
-			return err
-		}
-		defer f.Close()
+	err = w.withFile(key, func(f *os.File, l location) error {
 		stat, err := f.Stat()
 		if err != nil {
 			return err

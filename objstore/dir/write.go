@@ -100,6 +100,18 @@ func (w *Writer) locate(key string, f func(location) error) (err error) {
 	return f(location{int(dir.Fd()), path.Base(key)})
 }
 
+// withFile is like locate, and also opens the file or directory at key for reading.
+func (w *Writer) withFile(key string, use func(*os.File, location) error) error {
+	return w.locate(key, func(l location) error {
+		f, err := l.open(unix.O_RDONLY | unix.O_NONBLOCK)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		return use(f, l)
+	})
+}
+
 // OpenDir opens a directory, or the root for "", without following symbolic links. The result is not
 // limited to the permissions of a tenant. The caller must close it. The error matches
 // [objstore.ErrNotExist] if dir is missing, [objstore.ErrPermission] if a parent is a link or may not be
