@@ -1,0 +1,152 @@
+package e2e_test
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/shardwell/shardwell/e2e/cluster"
+	"github.com/shardwell/shardwell/e2e/origin"
+)
+
+// SEMANTICS D46: `flock` and `fcntl` locks exclude the processes of all writable mounts. Taking a lock shows the file's
+// current content, and releasing an exclusive one first stores the file's changes.
+func testSharedLocks(w writeTest) {
+	w.save(w.a+"f", "old")
+	a, b := w.console(w.a), w.console(w.b)
+	for _, c := range []*console{a, b} {
+		c.do(`r = open("f", "rb", 0); f = open("f", "r+b", 0); assert r.read() == b"old"; flock(r, LOCK_SH|LOCK_NB)`)
+	}
+	a.do(`flock(r, LOCK_UN)`)
+	a.expect("EAGAIN", `flock(f, LOCK_EX|LOCK_NB)`)
+	a.send(`flock(f, LOCK_EX)`)
+	b.do(`flock(r, LOCK_UN)`)
+	if got := a.result(); got != "ok" {
+		w.Fatalf("the waiting lock returns %s", got)
+	}
+	b.expect("EAGAIN", `lockf(f, LOCK_SH|LOCK_NB, 1, 5)`)
+	a.do(`f.write(b"longer"); flock(f, LOCK_UN)`)
+	b.do(`flock(r, LOCK_SH|LOCK_NB); r.seek(0); assert r.read() == b"longer"; flock(r, LOCK_UN)`)
+
+	a.do(`lockf(f, LOCK_EX|LOCK_NB, 10, 0); lockf(f, LOCK_UN, 2, 4)`)
+	b.do(`lockf(f, LOCK_EX|LOCK_NB, 2, 4); lockf(f, LOCK_EX|LOCK_NB, 0, 10)`)
+	b.expect("EAGAIN", `lockf(f, LOCK_SH|LOCK_NB, 1, 6)`)
+	a.do(`open("f", "a").close()`) // closing any descriptor releases the locks of fcntl
+	b.do(`lockf(f, LOCK_EX|LOCK_NB); lockf(f, LOCK_UN)`)
+
+	local := w.console(w.a)
+	a.do(`lockf(f, LOCK_EX, 1, 0)`)
+	local.do(`f = open("f", "r+b", 0); lockf(f, LOCK_EX, 1, 1)`)
+	const crossOver = "exec('try: lockf(f, LOCK_EX, 1, %d)\\nfinally: lockf(f, LOCK_UN)')"
+	a.send(fmt.Sprintf(crossOver, 1))
+	local.send(fmt.Sprintf(crossOver, 0))
+	if got := a.result() + " " + local.result(); !strings.Contains(got, "EDEADL") || !strings.Contains(got, "ok") {
+		w.Errorf("two locks that wait for each other return %s", got)
+	}
+
+	// A lock follows its file.
+	a.do(`os.mkdir("d"); t = open("d/t", "w"); flock(t, LOCK_EX); t.write("1"); t.flush(); os.rename("d/t", "d/g")`)
+	b.expect("EAGAIN", `flock(open("d/g"), LOCK_SH|LOCK_NB)`)
+	a.do(`os.rename("d", "e")`)
+	b.expect("EAGAIN", `flock(open("e/g"), LOCK_SH|LOCK_NB)`)
+	b.do(`assert sorted(os.listdir()) == ["e", "f"]`)
+	a.kill()
+	b.do(`g = open("e/g"); flock(g, LOCK_EX); g.close()`)
+	w.wantNoHiddenObjects()
+}
+
+func testLocksSurviveRestart(w writeTest) {
+	a, local, b := w.console(w.a), w.console(w.a), w.console(w.b)
+	a.do(`f = open("f", "w"); flock(f, LOCK_EX); g = open("g", "w"); lockf(g, LOCK_EX, 1); x = open("x", "x")`)
+	local.send(`flock(open("f", "a"), LOCK_EX)`)
+	w.restart()
+	w.upgrade()
+	b.expect("EAGAIN", `flock(open("f", "a"), LOCK_EX|LOCK_NB)`)
+	b.expect("EAGAIN", `lockf(open("g", "a"), LOCK_EX|LOCK_NB)`)
+	b.expect("EEXIST", `open("x", "x")`)
+	a.do(`flock(f, LOCK_UN); lockf(g, LOCK_UN); x.close()`)
+	if got := local.result(); got != "ok" {
+		w.Errorf("the waiting lock returns %s", got)
+	}
+	w.wantNoHiddenObjects()
+}
+
+// SEMANTICS D47: The locks of a killed process are released at once, and those of a lost node within a minute. A holder
+// that has lost a lock to another node gets ESTALE when it stores, renames or deletes a file, and when it unlocks.
+func TestLostNode(t *testing.T) {
+	w := newWriteTest(t, start(t, cluster.Options{Nodes: 2}))
+	a, b := w.console(w.a), w.console(w.b)
+	a.do(`lock = open("lock", "w"); flock(lock, LOCK_EX); data = open("data", "wb", 0); data.write(b"late")`)
+	w.saveMany("tmp", 4)
+	reached := make(chan struct{})
+	signal := sync.OnceFunc(func() { close(reached) })
+	w.faultWrites(func(_ int64, key string) *origin.Fault {
+		if key != "final/3" {
+			return nil
+		}
+		signal()
+		return &origin.Fault{Hang: t.Context().Done()}
+	})
+	mover := w.console(w.a)
+	mover.send(`os.rename("tmp", "final")`)
+	<-reached
+	node := w.c.Nodes[0].Proc
+	w.ok(node.Signal(syscall.SIGSTOP))
+	defer func() { w.ok(node.Signal(syscall.SIGCONT)) }()
+	w.c.Origin.SetFault(nil)
+	lostAt := time.Now()
+
+	b.do(`assert "final" not in os.listdir() and len(os.listdir("tmp")) == 4`)
+	b.do(`lock = open("lock", "a"); flock(lock, LOCK_EX)`)
+	if took := time.Since(lostAt); took > time.Minute {
+		t.Errorf("the lock was free after %v", took)
+	}
+	b.do(`os.mkdir("other"); open("other/new", "w").close(); os.rename("other", "final")`)
+	w.ok(node.Signal(syscall.SIGCONT))
+	a.expect("ESTALE", `data.close()`)
+	a.expect("ESTALE", `flock(lock, LOCK_UN)`)
+	if got := mover.result(); got == "ok" {
+		t.Error("both renames have succeeded")
+	}
+	b.do(`assert "new" in os.listdir("final") and len(os.listdir("tmp")) == 4 and not os.path.exists("data")`)
+}
+
+// A program that holds its lock file open, as torch's FileBaton does, makes the others wait until it is gone.
+func testOpenClaim(w writeTest) {
+	a, b := w.console(w.a), w.console(w.b)
+	a.do(`baton = os.open("lock", os.O_CREAT|os.O_EXCL)`)
+	b.do(`assert os.listdir() == [] and not os.path.exists("lock")`)
+	b.expect("EEXIST", `os.open("lock", os.O_CREAT|os.O_EXCL)`)
+	b.do(`assert os.path.exists("lock")`)
+	a.do(`os.close(baton); os.remove("lock")`)
+	b.do(`while os.path.exists("lock"): pass`)
+	b.do(`open("lock", "x").close()`)
+	w.wantNoHiddenObjects()
+}
+
+func testLockInRenamedDirectory(w writeTest) {
+	a, b := w.console(w.a), w.console(w.b)
+	a.do(`os.mkdir("d"); open("d/lock", "w").close(); lock = open("d/lock"); flock(lock, LOCK_EX); os.rename("d", "e")`)
+	b.expect("EAGAIN", `flock(open("e/lock"), LOCK_EX | LOCK_NB)`)
+	a.do(`flock(lock, LOCK_UN)`)
+	b.do(`other = open("e/lock"); flock(other, LOCK_EX | LOCK_NB); flock(other, LOCK_UN); other.close()`)
+	a.do(`flock(lock, LOCK_EX)`)
+	b.do(`os.rename("e", "f")`)
+	b.expect("EAGAIN", `flock(open("f/lock"), LOCK_EX | LOCK_NB)`)
+}
+
+func testSharedDatabase(w writeTest) {
+	const count = `assert db.execute("select count(*) from t").fetchall() == [(%d,)]`
+	const insert = `db.execute("insert into t values (zeroblob(400000))"); db.commit()`
+	creator, local, remote := w.console(w.b), w.console(w.a), w.console(w.a)
+	creator.do(`db = sqlite3.connect("db"); db.execute("create table t (v)"); ` + insert)
+	remote.do(`open("db", "rb").read(); db = sqlite3.connect("file:db?mode=ro", uri=True); ` + fmt.Sprintf(count, 1))
+	local.do(`db = sqlite3.connect("db"); ` + insert)
+	remote.do(fmt.Sprintf(count, 2))
+	creator.do(insert)
+	remote.do(fmt.Sprintf(count, 3))
+	local.do(fmt.Sprintf(count, 3))
+}

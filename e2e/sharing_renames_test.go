@@ -1,0 +1,87 @@
+package e2e_test
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/shardwell/shardwell/e2e/origin"
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// SEMANTICS D50: Mounts, `get`, `warm` and `snapshot` see a renamed directory under its new name either whole or not at
+// all. An interrupted rename loses no file.
+func testRenamedDirectoryAppearsWhole(w writeTest) {
+	const files = 6
+	w.saveMany("tmp", files)
+	reached, release := make(chan struct{}), make(chan struct{})
+	signal := sync.OnceFunc(func() { close(reached) })
+	w.faultWrites(func(_ int64, key string) *origin.Fault {
+		if key != fmt.Sprint("final/", files-1) {
+			return nil
+		}
+		signal()
+		return &origin.Fault{Hang: release}
+	})
+	mover := w.console(w.a)
+	mover.send(`os.rename("tmp", "final")`)
+	<-reached
+	other := w.c.Nodes[1]
+	readOnly := mountOn(w.T, other, bucketURI+w.prefix, "--consistency", "open")
+	w.console(readOnly).do(`assert os.listdir() == ["tmp"] and not os.path.exists("final")`)
+	w.console(w.b).do(fmt.Sprintf(`assert not os.path.exists("final") or len(os.listdir("final")) == %d`, files))
+	copied := w.TempDir()
+	_, err := other.Run("get", bucketURI+w.prefix, copied)
+	w.ok(err)
+	for name := range w.contents(copied + "/") {
+		if strings.Contains(name, "final") {
+			w.Errorf("get has copied %s", name)
+		}
+	}
+	close(release)
+	if got := mover.result(); got != "ok" {
+		w.Fatalf("the rename returns %s", got)
+	}
+	w.wantNoHiddenObjects()
+	w.console(w.b).do(fmt.Sprintf(`assert os.listdir() == ["final"] and len(os.listdir("final")) == %d`, files))
+}
+
+// safetensors renames its temporary file before it closes it.
+func testOpenFileIsSentOnce(w writeTest) {
+	const size = 4 * objstore.MinPartBytes
+	var sent atomic.Int64
+	w.c.Origin.SetFault(func(r origin.Request) *origin.Fault {
+		if r.Part && r.Method == http.MethodPut && !r.Copy {
+			sent.Add(1)
+		}
+		return nil
+	})
+	defer w.c.Origin.SetFault(nil)
+	content := randomText(size)
+	f, err := os.OpenFile(w.a+".tmp", os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	w.ok(err)
+	_, err = f.WriteString(content)
+	w.ok(errors.Join(err, os.Rename(w.a+".tmp", w.a+"model"), f.Close()))
+	if got := w.contents(w.b); !maps.Equal(got, map[string]string{"./": "", "model": content}) {
+		w.Errorf("the other mount has %.20q", got)
+	}
+	if want := int64(size / objstore.MinPartBytes); sent.Load() != want {
+		w.Errorf("%d parts were uploaded, want %d", sent.Load(), want)
+	}
+}
+
+func testAbandonedArrivalInRenamedDirectory(w writeTest) {
+	hint, marker := objstore.ArrivalKeys(w.prefix + "run/final/")
+	for _, key := range []string{hint, marker, w.prefix + "run/kept"} {
+		_, err := w.c.Origin.PutBytes(w.Context(), bucket, key, nil)
+		w.ok(err)
+	}
+	w.console(w.a).do(`os.rename("run", "moved"); assert os.listdir("moved") == ["kept"]`)
+	w.wantNoHiddenObjects()
+	w.console(w.b).do(`os.unlink("moved/kept"); os.rmdir("moved"); assert os.listdir() == []`)
+}
