@@ -153,28 +153,24 @@ help: ## List the targets
 
 ##@ Test
 
-check: check-python check-suites ## Run the linters, and compile every suite
-	$(LINT) run
+check: check-python check-go ## Run the linters, which also compile every suite
 
-# The linter sees neither the other modules nor files with a build tag. The last two commands only compile, because
-# vet would take minutes to analyze the Kubernetes libraries.
-check-suites:
-	go -C e2e vet -tags alerts,combinations,conformance,frameworks,kernels,month,overload,upgrade ./...
-	go -C e2e/demo vet ./...
-	go -C e2e/kubernetes vet ./...
-	go test -ldflags=-s -vet=off -exec true -tags apiserver,browser,conformance,simulation \
-		./cmd/shardwell-controller ./internal/observe/console ./internal/simulation ./objstore/cloud ./objstore/s3
-	go -C e2e/kubeletclient test -ldflags=-s -vet=off -exec true ./...
+MODULES := . e2e e2e/demo e2e/kubeletclient e2e/kubernetes
+check-go: ## Lint the Go modules, with every build tag; MODULES=e2e selects one
+	status=0; for module in $(MODULES); do (cd $$module && $(LINT) run) || status=1; done; exit $$status
 
 $(PYTHON_LINT)/installed: deploy/python/requirements-lint.txt
 	python3 -m venv $(@D)
 	$(@D)/bin/pip install -q --disable-pip-version-check -r $<
 	touch $@
 
-check-python: $(PYTHON_LINT)/installed ## Lint the Python package and check its types (needs Python 3.10)
-	$(PYTHON_LINT)/bin/ruff check --no-cache deploy/python
-	$(PYTHON_LINT)/bin/ruff format --no-cache --diff deploy/python
+# The package has its own settings for mypy, and tests need no types.
+check-python: $(PYTHON_LINT)/installed ## Lint the Python files and check their types (needs Python 3.10)
+	$(PYTHON_LINT)/bin/ruff check --no-cache
+	$(PYTHON_LINT)/bin/ruff format --no-cache --diff
 	cd deploy/python && $(PYTHON_LINT)/bin/mypy --cache-dir $(PYTHON_LINT)/cache
+	$(PYTHON_LINT)/bin/ruff check --show-files --extend-exclude 'deploy/python/shardwell,tests,test_*.py' | \
+		xargs -d '\n' $(PYTHON_LINT)/bin/mypy --cache-dir $(PYTHON_LINT)/cache
 
 check-release: ## Test the alert rules and lint the workflows (needs promtool)
 	promtool check rules deploy/helm/shardwell/alerts.yaml

@@ -117,7 +117,8 @@ func putEverydayFiles(c *cluster.Cluster, prefix string, n int) error {
 	group.SetLimit(8)
 	content := string(tile()[:everydayFileBytes])
 	for i := range n {
-		for _, key := range []string{fmt.Sprintf("flat/%d.tar", i), fmt.Sprintf("tree/%d/%d.bin", i/everydayPerDir, i)} {
+		keys := []string{fmt.Sprintf("flat/%d.tar", i), fmt.Sprintf("tree/%d/%d.bin", i/everydayPerDir, i)}
+		for _, key := range keys {
 			group.Go(func() error { return put(c, prefix+"/"+key, strings.NewReader(content), everydayFileBytes) })
 		}
 	}

@@ -1,7 +1,6 @@
 package archtest
 
 import (
-	"cmp"
 	"io/fs"
 	"maps"
 	"os"
@@ -91,13 +90,14 @@ func TestEverySuiteRuns(t *testing.T) {
 	}
 }
 
-// A hiddenTests is a directory's tests that "go test ./..." in the root does not see.
-type hiddenTests struct{ module, dir, tag string }
+// A hiddenCode is a directory's files that "go test ./..." in the root does not see.
+type hiddenCode struct{ module, dir, tag string }
 
-func findHiddenTests(t *testing.T) []hiddenTests {
+// findHiddenCode considers the files whose names end in suffix.
+func findHiddenCode(t *testing.T, suffix string) []hiddenCode {
 	root := os.DirFS("../..")
 	constraint := regexp.MustCompile(`(?m)^//go:build (\w+)$`)
-	found := make(map[hiddenTests]bool)
+	found := make(map[hiddenCode]bool)
 	err := fs.WalkDir(root, ".", func(file string, d fs.DirEntry, err error) error {
 		if err != nil {
 			return err
@@ -106,17 +106,17 @@ func findHiddenTests(t *testing.T) []hiddenTests {
 		if d.IsDir() && file != "." && isIgnored {
 			return fs.SkipDir
 		}
-		if !strings.HasSuffix(file, "_test.go") {
+		if !strings.HasSuffix(file, suffix) {
 			return nil
 		}
-		tests := hiddenTests{dir: path.Dir(file), tag: submatch(constraint, readText(t, file))}
-		for tests.module = tests.dir; tests.module != "."; tests.module = path.Dir(tests.module) {
-			if _, err := fs.Stat(root, tests.module+"/go.mod"); err == nil {
+		code := hiddenCode{dir: path.Dir(file), tag: submatch(constraint, readText(t, file))}
+		for code.module = code.dir; code.module != "."; code.module = path.Dir(code.module) {
+			if _, err := fs.Stat(root, code.module+"/go.mod"); err == nil {
 				break
 			}
 		}
-		if tests.module != "." || tests.tag != "" {
-			found[tests] = true
+		if code.module != "." || code.tag != "" {
+			found[code] = true
 		}
 		return nil
 	})
@@ -134,47 +134,40 @@ func submatch(pattern *regexp.Regexp, text string) string {
 	return ""
 }
 
-var (
-	tagsPattern = regexp.MustCompile(`-tags (\S+)`)
-	dirPattern  = regexp.MustCompile(`-C (\S+)`)
-)
+var tagsPattern = regexp.MustCompile(`-tags (\S+)`)
 
-// hasTag reports whether a go command sets the build tag, if any, that the tests need.
-func (h hiddenTests) hasTag(command string) bool {
+// hasTag reports whether a go command sets the build tag, if any, that the code needs.
+func (h hiddenCode) hasTag(command string) bool {
 	return h.tag == "" || slices.Contains(strings.Split(submatch(tagsPattern, command), ","), h.tag)
 }
 
-// areCompiledBy reports whether a go command names the tests' module, directory and tag.
-func (h hiddenTests) areCompiledBy(command string) bool {
-	if cmp.Or(submatch(dirPattern, command), ".") != h.module || !h.hasTag(command) {
-		return false
+// A build tag or a module hides code from the linter, so it could even stop compiling.
+func TestHiddenCodeIsLinted(t *testing.T) {
+	if reachable(parseMakefile(t), "check")["check-go"] == nil {
+		t.Fatal("make check does not run check-go")
 	}
-	return slices.ContainsFunc(strings.Fields(command), func(word string) bool {
-		dir, isTree := strings.CutSuffix(word, "/...")
-		dir = path.Join(h.module, dir)
-		return strings.HasPrefix(word, ".") && (dir == h.dir || (isTree && under(h.dir, dir)))
-	})
+	modules := strings.Fields(submatch(regexp.MustCompile(`(?m)^MODULES := (.*)`), readText(t, "Makefile")))
+	tagList := submatch(regexp.MustCompile(`build-tags:\s*\[([^]]*)]`), readText(t, ".golangci.yml"))
+	tags := wordPattern.FindAllString(tagList, -1)
+	for _, code := range findHiddenCode(t, ".go") {
+		if !slices.Contains(modules, code.module) {
+			t.Errorf("make check does not lint %+v: add the module to MODULES in the Makefile", code)
+		}
+		if code.tag != "" && !slices.Contains(tags, code.tag) {
+			t.Errorf("make check does not lint %+v: add the tag to .golangci.yml", code)
+		}
+	}
 }
 
-// A build tag or a module hides tests from the usual commands, so they can stop compiling, or never get a target.
-func TestHiddenTestsAreCompiledAndRun(t *testing.T) {
-	rules := parseMakefile(t)
-	var checks []string
-	for _, rule := range reachable(rules, "check") {
-		checks = append(checks, rule.commands...)
-	}
+// A build tag or a module hides tests from the usual commands, so they might never get a target.
+func TestHiddenTestsAreRun(t *testing.T) {
 	// Some targets use these variables and this script for their commands.
 	runs := regexp.MustCompile(`(?m)^(FRAMEWORKS|SIMULATE) := .*`).FindAllString(readText(t, "Makefile"), -1)
 	runs = append(runs, readText(t, "e2e/kernels/run"))
-	for name, rule := range scheduledRules(t, rules) {
-		if name != "check-suites" {
-			runs = append(runs, rule.commands...)
-		}
+	for _, rule := range scheduledRules(t, parseMakefile(t)) {
+		runs = append(runs, rule.commands...)
 	}
-	for _, tests := range findHiddenTests(t) {
-		if !slices.ContainsFunc(checks, tests.areCompiledBy) {
-			t.Errorf("make check does not compile %+v: add it to check-suites", tests)
-		}
+	for _, tests := range findHiddenCode(t, "_test.go") {
 		usesTests := func(command string) bool {
 			return tests.hasTag(command) && (tests.tag != "" || strings.Contains(command, tests.module))
 		}
