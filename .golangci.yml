@@ -27,9 +27,9 @@ linters:
       # Older files, each exempt from the linter that has findings in it. Do not add to this list.
       - {linters: [errcheck], path: '^e2e/demo/ranges\.go$'}
       - {linters: [errcheck], path: '^e2e/load/load\.go$'}
-      - {linters: [lll], path: '^e2e/bench/(checkpoint|checkpointkills|distant|job|loaderserver|main|proportionsrun)\.go$'}
-      - {linters: [lll], path: '^e2e/bench/(reader|records|rivals|rivalsrun|scale|slowedbroadcast|training)\.go$'}
-      - {linters: [lll], path: '^e2e/bench/(trainingrun|trainingsave|zones)\.go$'}
+      - {linters: [lll], path: '^e2e/bench/(checkpoint|checkpointkills|distant|job|loaderserver|main)\.go$'}
+      - {linters: [lll], path: '^e2e/bench/(proportionsrun|reader|records|rivals|rivalsrun|scale)\.go$'}
+      - {linters: [lll], path: '^e2e/bench/(slowedbroadcast|training|trainingrun|zones)\.go$'}
       - {linters: [lll], path: '^e2e/cage/(cage|memory|process)\.go$'}
       - {linters: [lll], path: '^e2e/cluster/(fill|flood|node)\.go$'}
       - {linters: [lll], path: '^e2e/csi/csi\.go$'}

@@ -63,7 +63,8 @@ func (b *bench) trainingSave() error {
 				durable[method] = append(durable[method], r.SaveSeconds)
 				cpu = append(cpu, r.MachineCPU)
 			}
-			b.emit("save_lost_s", lost, results[method], "%s; all waiting from the save on, also for uncached data", method)
+			b.emit("save_lost_s", lost, results[method],
+				"%s; all waiting from the save on, also for uncached data", method)
 			b.emit("save_durable_s", durable[method], nil, "%s; until the slowest rank's save is acknowledged", method)
 		}
 		if durable["bucket"] != nil && durable[systemDirect] != nil {
