@@ -169,7 +169,7 @@ check-python: $(PYTHON_LINT)/installed ## Lint the Python files and check their 
 	$(PYTHON_LINT)/bin/ruff check --no-cache
 	$(PYTHON_LINT)/bin/ruff format --no-cache --diff
 	cd deploy/python && $(PYTHON_LINT)/bin/mypy --cache-dir $(PYTHON_LINT)/cache
-	$(PYTHON_LINT)/bin/ruff check --show-files --extend-exclude 'deploy/python/shardwell,tests,test_*.py' | \
+	$(PYTHON_LINT)/bin/ruff check --show-files --extend-exclude 'deploy/python/build,deploy/python/shardwell,tests,test_*.py' | \
 		xargs -d '\n' $(PYTHON_LINT)/bin/mypy --cache-dir $(PYTHON_LINT)/cache
 
 check-release: ## Test the alert rules and lint the workflows (needs promtool)
