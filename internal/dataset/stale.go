@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	lru "github.com/hashicorp/golang-lru/v2"
+
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -32,6 +34,8 @@ type staleEntry = replicated.Entry[chunk.ObjectID, chunk.Object]
 type StaleVersions struct {
 	versions *replicated.Map[chunk.ObjectID, chunk.Object]
 	limit    int // entries
+	// history outlasts the entries of versions, because a cached listing can be older than staleTTL.
+	history *lru.Cache[chunk.ObjectID, time.Time]
 
 	mu       sync.Mutex
 	markedAt map[chunk.ObjectID]time.Time // versions that are not dropped yet
@@ -43,6 +47,7 @@ func NewStaleVersions(overlay *replicated.Overlay, heapBytes int64) *StaleVersio
 		limit:    int(min(heapBytes/heapPerStaleVersion, maxStaleVersions)),
 		markedAt: make(map[chunk.ObjectID]time.Time),
 	}
+	s.history, _ = lru.New[chunk.ObjectID, time.Time](max(1, s.limit)) // fails only for a size below 1
 	s.versions = replicated.NewMap(overlay, replicated.Config[chunk.ObjectID, chunk.Object]{
 		Name:       "staleVersions",
 		Codec:      staleCodec,
@@ -55,12 +60,22 @@ func NewStaleVersions(overlay *replicated.Overlay, heapBytes int64) *StaleVersio
 
 // Add marks versions as overwritten on all members. It does not block.
 func (s *StaleVersions) Add(objects []chunk.Object) {
+	for _, obj := range objects { // a version that was restored can still be in the table
+		s.history.Add(obj.ID(), time.Now())
+	}
 	s.mark(objects, func(id chunk.ObjectID) bool { return !s.contains(id) })
 }
 
 // Renew restarts the delay on all members for those of the objects that are overwritten versions. A member whose
 // readers depend on other members must call it about once a second. It does not block.
 func (s *StaleVersions) Renew(objects []chunk.Object) { s.mark(objects, s.contains) }
+
+// ReplacedAt returns when this member last learned that obj was overwritten or deleted. It returns the zero time if it
+// has not, or if many other versions have been replaced since.
+func (s *StaleVersions) ReplacedAt(obj chunk.Object) time.Time {
+	at, _ := s.history.Peek(obj.ID())
+	return at
+}
 
 // Keys returns the keys of the versions that this member has not dropped yet.
 func (s *StaleVersions) Keys() map[string]bool {
@@ -102,7 +117,11 @@ func (s *StaleVersions) schedule(entries []staleEntry) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, e := range entries {
-		if e.Live(now) && len(s.markedAt) < s.limit {
+		if !e.Live(now) {
+			continue
+		}
+		s.history.Add(e.Key, now)
+		if len(s.markedAt) < s.limit {
 			s.markedAt[e.Key] = now
 		}
 	}

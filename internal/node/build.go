@@ -410,6 +410,7 @@ func (n *Node) buildMounts(keeper *mount.Keeper) error {
 		Cache:        n.cache,
 		ForgetGrants: n.grants.Forget,
 		Exempt:       n.policy.Registry.Exempt,
+		ReplacedAt:   n.policy.Stale.ReplacedAt,
 		Snapshots:    n.snapshots,
 		Logger:       n.log,
 		InvalidateMounts: func(ctx context.Context, b objstore.Bucket, prefix string) error {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"path"
 	"strings"
+	"time"
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -29,7 +30,7 @@ func (s *Service) List(ctx context.Context, req ListRequest, yield func(Entry) e
 	q.KeepsDirs = req.Deep
 	list := func(ctx context.Context, next objstore.ListRequest) (page objstore.Page, err error) {
 		err = s.Origins.FailFast(ctx, r.principal.Bucket(), func(ctx context.Context) (err error) {
-			page, _, err = r.metadata.List(ctx, q, next)
+			page, err = s.listPage(ctx, r.metadata, q, next)
 			return err
 		})
 		return page, err
@@ -68,6 +69,29 @@ func (s *Service) List(ctx context.Context, req ListRequest, yield func(Entry) e
 		return fmt.Errorf("%s: %w: nothing begins with %q", r.uri, objstore.ErrNotExist, path.Base(prefix))
 	}
 	return nil
+}
+
+// listPage returns one page of a listing. It does not accept a cached page with a version that has been replaced since,
+// because the caller may rely on that version without reading it.
+func (s *Service) listPage(
+	ctx context.Context, m objstore.Metadata, q objstore.Query, req objstore.ListRequest,
+) (objstore.Page, error) {
+	page, age, err := m.List(ctx, q, req)
+	if err != nil {
+		return page, err
+	}
+	listedAt := time.Now().Add(-age)
+	changedAt := listedAt
+	for _, info := range page.Objects {
+		if at := s.ReplacedAt(q.Bucket.Object(info)); at.After(changedAt) {
+			changedAt = at
+		}
+	}
+	if changedAt.After(listedAt) {
+		q.MaxAge = min(q.MaxAge, time.Since(changedAt))
+		page, _, err = m.List(ctx, q, req)
+	}
+	return page, err
 }
 
 func entry(name string, info objstore.Info) Entry {

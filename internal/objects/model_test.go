@@ -219,6 +219,7 @@ func (h *history) start() {
 	})
 	must(h.T, err)
 	h.service = &Service{Config: cfg, Auth: auth.New(cfg, pool, log), Origins: pool, Metadata: metadata, Logger: log}
+	h.service.ReplacedAt = neverReplaced
 
 	store, err := dirlog.Create(h.TempDir(), "test", "", time.Now(), dirlog.Spill{}, func(err error) { h.Error(err) })
 	must(h.T, err)

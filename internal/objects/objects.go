@@ -37,6 +37,8 @@ type Service struct {
 
 	// Exempt lets the cache store an object even if a mount's quota would refuse it, until release is called.
 	Exempt func(context.Context, chunk.Object) (release func())
+	// ReplacedAt returns when this node learned that a version was overwritten or deleted, or the zero time.
+	ReplacedAt func(chunk.Object) time.Time
 	// ForgetGrants drops this node's grants for a bucket. A grant records that a tenant was allowed to read an object.
 	ForgetGrants func(objstore.Bucket)
 	// InvalidateMounts drops the metadata under prefix from this node's mounts.

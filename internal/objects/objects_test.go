@@ -78,7 +78,8 @@ func newFixture(t *testing.T, authTTL time.Duration) fixture {
 	authConfig := cfg // not validated, so the TTL can be below the minimum
 	authConfig.AuthTTL = config.Duration(authTTL)
 	return fixture{&Service{
-		Config: cfg, Auth: auth.New(authConfig, pool, log), Origins: pool, Metadata: metadata, Cache: blocks, Logger: log,
+		ReplacedAt: neverReplaced,
+		Config:     cfg, Auth: auth.New(authConfig, pool, log), Origins: pool, Metadata: metadata, Cache: blocks, Logger: log,
 		Exempt:           func(context.Context, chunk.Object) func() { return func() {} },
 		ForgetGrants:     func(objstore.Bucket) {},
 		InvalidateMounts: func(context.Context, objstore.Bucket, string) error { return nil },
@@ -158,3 +159,5 @@ func TestMissingBucketsDoNotExhaustTables(t *testing.T) {
 	}
 	f.expectRead(t, keys("alice"), nil)
 }
+
+func neverReplaced(chunk.Object) time.Time { return time.Time{} }
