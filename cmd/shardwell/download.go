@@ -1,8 +1,8 @@
 package main
 
 import (
+	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -59,22 +59,31 @@ type download struct {
 	object       objects.Entry
 }
 
-// begin truncates the file and reserves space. It runs again if the node restarts.
+// begin empties the file and reserves space. It runs again if the node restarts.
 func (i *download) begin(e objects.Entry) error {
-	i.g.bytes.Add(-i.copied)
+	if err := i.rewind(); err != nil {
+		return err
+	}
 	i.end()
-	if _, err := i.Seek(0, io.SeekStart); err != nil {
-		return err
-	}
-	if err := i.Truncate(0); err != nil {
-		return err
-	}
 	if err := i.g.space.reserve(i.File, e.Size); err != nil {
 		return err
 	}
 	i.size = e.Size
 	i.object = e
 	return nil
+}
+
+// rewind discards what has been written. It leaves an empty file alone, because ext4 and XFS answer a truncation by
+// flushing the file when it is closed.
+func (i *download) rewind() error {
+	if i.copied == 0 {
+		return nil
+	}
+	i.g.bytes.Add(-i.copied)
+	if _, err := i.Seek(0, io.SeekStart); err != nil {
+		return err
+	}
+	return i.Truncate(0)
 }
 
 func (i *download) write(p []byte) error {
@@ -85,18 +94,21 @@ func (i *download) write(p []byte) error {
 	return err
 }
 
-// publish renames the completed temporary file part to its final name. If the object is a symbolic link, publish
-// leaves it to [getter.createLinks].
-func (i *download) publish(part, to string) error {
-	if i.object.LinkTarget != "" {
-		i.g.links.addLink(to, i.object.LinkTarget)
-		return i.g.root.Remove(part)
+// publish renames the completed temporary file part to its final name, and records that it is a copy of uri. The file
+// stays open, and thus locked.
+func (i *download) publish(part, to, uri string) error {
+	// NFS reports failed writes when a descriptor is closed.
+	duplicate, err := unix.FcntlInt(i.Fd(), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	if err := unix.Close(duplicate); err != nil {
+		return err
 	}
 	if err := i.g.root.Rename(part, to); err != nil {
 		return err
 	}
-	i.g.links.addFile(to)
-	i.g.files.Add(1)
+	writeRecord(int(i.Fd()), uri, i.object)
 	return nil
 }
 
@@ -106,55 +118,12 @@ func (i *download) end() {
 	i.size, i.copied = 0, 0
 }
 
-var errCopyInProgress = errors.New("another shardwell get is copying it: wait for it or use another directory")
-
-// part opens, locks and truncates a temporary file. The lock keeps concurrent commands from
-// interleaving writes. It belongs to a duplicate descriptor, so that f can be closed and checked before the rename. The
-// caller must close that descriptor afterward.
-func (g *getter) part(name string) (f *os.File, lock int, err error) {
-	for {
-		f, err = g.root.OpenFile(name, os.O_CREATE|os.O_WRONLY, 0o644)
-		if err != nil {
-			return nil, 0, err
-		}
-		lock, err = unix.FcntlInt(f.Fd(), unix.F_DUPFD_CLOEXEC, 0)
-		if err != nil {
-			return nil, 0, errors.Join(err, f.Close())
-		}
-		// Proceed if the file system does not support locks.
-		if locked := unix.Flock(lock, unix.LOCK_EX|unix.LOCK_NB); errors.Is(locked, unix.EWOULDBLOCK) {
-			err = errCopyInProgress
-		}
-		if err == nil && g.isAt(f, name) { // otherwise another command has just renamed it
-			err = f.Truncate(0)
-			if err == nil {
-				return f, lock, nil
-			}
-		}
-		_ = f.Close()
-		_ = unix.Close(lock)
-		if err != nil {
-			return nil, 0, err
-		}
-	}
-}
-
-// isAt reports whether name still refers to f.
-func (g *getter) isAt(f *os.File, name string) bool {
-	opened, err := f.Stat()
-	if err != nil {
-		return false
-	}
-	there, err := g.root.Stat(name)
-	return err == nil && os.SameFile(opened, there)
-}
-
 var errUnchanged = errors.New("the destination has this version")
 
 // file copies one object, unless an earlier command has copied the same version.
 func (g *getter) file(ctx context.Context, uri, name, to string, listed objects.Entry) error {
 	err := errUnchanged
-	if !isCopyOf(g.root, to, objectURI(uri, name), listed) {
+	if !g.hasCopy(to, objectURI(uri, name), listed) {
 		err = g.download(ctx, uri, name, to, listed)
 	}
 	if !errors.Is(err, errUnchanged) {
@@ -166,34 +135,30 @@ func (g *getter) file(ctx context.Context, uri, name, to string, listed objects.
 	return nil
 }
 
+// hasCopy reports whether the destination has the version e of uri. A mount keeps no records, and looking for one would
+// cost it requests.
+func (g *getter) hasCopy(to, uri string, e objects.Entry) bool {
+	return !g.isInMount && isCopyOf(g.root, to, uri, e)
+}
+
 func objectURI(uri, name string) string { return strings.TrimSuffix(tree.DirPrefix(uri)+name, "/") }
 
 // download copies one object to a temporary file and renames it when complete.
-func (g *getter) download(ctx context.Context, uri, name, to string, listed objects.Entry) (err error) {
+func (g *getter) download(ctx context.Context, uri, name, to string, listed objects.Entry) error {
 	if dir := path.Dir(to); dir != "." {
 		if err := g.root.MkdirAll(dir, 0o755); err != nil {
 			return fmt.Errorf("%s: %w", to, err)
 		}
 	}
-	part := to + partSuffix
-	if dir, base := path.Split(to); len(base+partSuffix) > tree.MaxNameBytes {
-		part = fmt.Sprintf("%s%x%s", dir, sha256.Sum256([]byte(base)), partSuffix)
-	}
-	f, lock, err := g.part(part)
+	f, part, err := g.createPart(to)
 	if err != nil {
 		return fmt.Errorf("%s: %w", printable.String(to), err)
 	}
-	defer unix.Close(lock)
-	defer func() {
-		if err != nil {
-			_ = g.root.Remove(part)
-		}
-	}()
 	in := &download{File: f, g: g}
 	req := objects.ReadRequest{URI: uri, Name: name, Options: g.requestOptions(), RefuseStale: !g.allowStale}
 	req.Listed = listed
 	begin := func(e objects.Entry) error {
-		if name == "" && isCopyOf(g.root, to, objectURI(uri, name), e) {
+		if name == "" && g.hasCopy(to, objectURI(uri, name), e) {
 			return errUnchanged
 		}
 		if name == "" {
@@ -207,17 +172,22 @@ func (g *getter) download(ctx context.Context, uri, name, to string, listed obje
 		err = g.from.Read(ctx, req, begin, in.write)
 	}
 	in.end()
-	if closeErr := f.Close(); err == nil {
-		err = closeErr
+	isFile := in.object.LinkTarget == ""
+	if err == nil && isFile {
+		err = in.publish(part, to, objectURI(uri, name))
 	}
-	if err == nil {
-		err = in.publish(part, to)
+	if err != nil || !isFile {
+		err = cmp.Or(err, g.root.Remove(part)) // before the close, which unlocks the file or makes a mount store it
 	}
-	if err != nil {
+	err = cmp.Or(err, f.Close())
+	switch {
+	case err != nil:
 		return fmt.Errorf("%s: %w", printable.String(to), err)
-	}
-	if in.object.LinkTarget == "" {
-		writeRecord(lock, objectURI(uri, name), in.object)
+	case isFile:
+		g.links.addFile(to)
+		g.files.Add(1)
+	default:
+		g.links.addLink(to, in.object.LinkTarget) // see createLinks
 	}
 	return nil
 }

@@ -31,9 +31,11 @@ const (
 	maxGetFiles    = 256 // in flight; hides the latency of small files
 	maxGetListings = 32  // directories in flight
 
+	// treeTimeout bounds the wait for the listing of a tree in an outage, when those of its directories may be cached.
+	treeTimeout = 2 * time.Second
+
 	getProgress    = time.Second // between updates of the meter
 	maxGetFailures = 10          // reported individually
-	partSuffix     = ".shardwell-part"
 )
 
 // A getter holds the state of one get command.
@@ -43,6 +45,7 @@ type getter struct {
 	options    map[string]string
 	selection  *pattern.Selection // nil without a pattern
 	root       *os.Root
+	isInMount  bool // root is in a Shardwell mount
 	allowStale bool
 	notBefore  time.Time // cached metadata must be this recent; if zero, the options decide
 
@@ -77,9 +80,14 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 		return fmt.Errorf("directory %s: %w", dir, err)
 	}
 	defer g.root.Close()
+	g.isInMount = isInMount(g.root)
 	g.links = newLinker(g.root)
 	begin := time.Now()
-	if g.needsCurrentMetadata(uri) {
+	switch {
+	case g.isFixed(uri):
+	case g.allowStale || g.options["consistency"] != "":
+		g.cacheDirs(ctx, uri)
+	default: // a cached listing could lack the last files of a checkpoint
 		g.notBefore = begin
 	}
 	stop := g.progress(ctx)
@@ -142,13 +150,20 @@ func (g *getter) parsePattern(uri string) (string, error) {
 	return g.selection.Dir, nil
 }
 
-// needsCurrentMetadata reports whether the copy must reflect all earlier changes to uri. A cached
-// listing could lack the last files of a checkpoint. Snapshots and commits do not change.
-func (g *getter) needsCurrentMetadata(uri string) bool {
-	acceptsCached := g.allowStale || g.options["consistency"] != ""
+// isFixed reports whether uri is in a snapshot or a commit, which do not change.
+func (g *getter) isFixed(uri string) bool {
 	scheme, _, _ := strings.Cut(uri, "://")
-	fixed := g.options["snapshot"] != "" || objstore.TraitsOf(scheme).Commits
-	return !acceptsCached && !fixed
+	return g.options["snapshot"] != "" || objstore.TraitsOf(scheme).Commits
+}
+
+// cacheDirs makes the node cache the directories below uri, if one listing covers them all. After a get on another
+// node, the cluster has only that listing. The copy does not use it directly, because the node may have newer listings
+// of some directories.
+func (g *getter) cacheDirs(ctx context.Context, uri string) {
+	ctx, cancel := context.WithTimeout(ctx, treeTimeout)
+	defer cancel()
+	req := objects.ListRequest{URI: tree.DirPrefix(uri), Options: g.options, RefuseStale: true, Deep: true}
+	_ = g.from.List(ctx, req, func(objects.Entry) error { return nil }) // the copy reports any error that matters
 }
 
 // requestOptions returns the options for the next request, which accept only metadata fetched after g.notBefore.
@@ -216,7 +231,6 @@ func (g *getter) readDir(
 	if len(known) == 0 {
 		dir := strings.TrimSuffix(uri, "/") + "/" + prefix
 		req := objects.ListRequest{URI: dir, Options: g.requestOptions(), RefuseStale: !g.allowStale}
-		// The cache keeps the listings of single directories up to date, so a command that accepts them uses those.
 		req.Deep = prefix == "" && g.selection == nil && !g.notBefore.IsZero()
 		err := g.from.List(ctx, req, add)
 		isEmptyDir := errors.Is(err, objstore.ErrNotExist) && prefix != "" && g.keepsEmptyDir(ctx, dir)
