@@ -374,9 +374,10 @@ func (n *Node) buildLoaders() error {
 // buildMounts creates the services that applications read and write through.
 func (n *Node) buildMounts(keeper *mount.Keeper) error {
 	notices := notice.New(notice.Config{
-		Endpoint: n.rpc,
-		Table:    n.cluster.Ring.History().Current,
-		Joined:   n.cluster.Joined(),
+		Endpoint:  n.rpc,
+		Table:     n.cluster.Ring.History().Current,
+		Joined:    n.cluster.Joined(),
+		Available: n.cluster.peers.Health().Available,
 	})
 	n.writes = &write.Service{
 		Notices:   notices,

@@ -41,6 +41,8 @@ type Config struct {
 	Endpoint *rpc.Endpoint
 	Table    func() *ring.Table
 	Joined   <-chan struct{} // closed when the node has tried to join the cluster
+	// Available reports whether a member is expected to respond.
+	Available func(id string) bool
 }
 
 // A Service holds this node's generation counters, and gives its mounts access to those on other members. It is safe
@@ -90,9 +92,13 @@ func (b Bucket) Advance(ctx context.Context) {
 func (b Bucket) DirGeneration(ctx context.Context, dir string) uint64 { return b.dir(dir).read(ctx) }
 
 // AdvanceDir increments the generation of a directory. Every save calls it, so a sick node must not delay it much. It
-// waits only for the member that readers ask, and no longer than they do.
+// waits only for the member that readers ask, no longer than they do, and not at all once that member has failed.
 func (b Bucket) AdvanceDir(ctx context.Context, dir string) {
-	_ = backoff.SleepOrWake(ctx, readTimeout, b.dir(dir).increment(ctx)[0])
+	c := b.dir(dir)
+	calls := c.increment(ctx)
+	if c.cfg.Available(c.holders()[0]) {
+		_ = backoff.SleepOrWake(ctx, readTimeout, calls[0])
+	}
 }
 
 func (b Bucket) dir(dir string) counter {

@@ -2,6 +2,7 @@ package notice
 
 import (
 	"maps"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -32,13 +33,18 @@ func TestGeneration(t *testing.T) {
 	})
 }
 
-func newServices(t *testing.T, nodes int) (services []*Service) {
+func newServices(t *testing.T, nodes int) []*Service {
 	c := rpctest.New(nodes)
 	t.Cleanup(c.Close)
+	return servicesOf(c, func(string) bool { return true })
+}
+
+func servicesOf(c *rpctest.Cluster, available func(string) bool) (services []*Service) {
 	joined := make(chan struct{})
 	close(joined)
 	for _, n := range c.Nodes {
-		services = append(services, New(Config{Joined: joined, Endpoint: n.Endpoint, Table: c.History.Current}))
+		cfg := Config{Joined: joined, Endpoint: n.Endpoint, Table: c.History.Current, Available: available}
+		services = append(services, New(cfg))
 	}
 	return services
 }
@@ -61,6 +67,27 @@ func TestDirGeneration(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestAFrozenMemberDelaysSavesOnlyUntilItIsDetected(t *testing.T) {
+	for isDetected, want := range map[bool]time.Duration{false: readTimeout, true: 0} {
+		synctest.Test(t, func(t *testing.T) {
+			c := rpctest.New(2)
+			defer c.Close()
+			frozen := c.Nodes[1]
+			frozen.Frozen.Store(true)
+			writer := servicesOf(c, func(id string) bool { return id != frozen.ID || !isDetected })[0]
+			var longest time.Duration
+			for i := range 20 {
+				start := time.Now()
+				writer.Bucket(objstore.Bucket{Name: "checkpoints"}).AdvanceDir(t.Context(), strconv.Itoa(i))
+				longest = max(longest, time.Since(start))
+			}
+			if longest != want {
+				t.Errorf("detected: %v; the longest wait took %v, want %v", isDetected, longest, want)
+			}
+		})
+	}
 }
 
 func TestAJobProbesOnce(t *testing.T) {
