@@ -136,7 +136,11 @@ func (c counter) call(ctx context.Context, member string, advance bool, timeout 
 }
 
 func (c counter) read(ctx context.Context) uint64 {
-	return c.call(ctx, c.holders()[0], false, readTimeout)
+	first := c.holders()[0]
+	if !c.cfg.Available(first) {
+		return 0
+	}
+	return c.call(ctx, first, false, readTimeout)
 }
 
 // increment starts a call to each holder, and returns channels that are closed when they end.

@@ -69,18 +69,20 @@ func TestDirGeneration(t *testing.T) {
 	})
 }
 
-func TestAFrozenMemberDelaysSavesOnlyUntilItIsDetected(t *testing.T) {
-	for isDetected, want := range map[bool]time.Duration{false: readTimeout, true: 0} {
+func TestAFrozenMemberDelaysCallsOnlyUntilItIsDetected(t *testing.T) {
+	for isDetected, want := range map[bool]time.Duration{false: 2 * readTimeout, true: 0} {
 		synctest.Test(t, func(t *testing.T) {
 			c := rpctest.New(2)
 			defer c.Close()
 			frozen := c.Nodes[1]
 			frozen.Frozen.Store(true)
-			writer := servicesOf(c, func(id string) bool { return id != frozen.ID || !isDetected })[0]
+			service := servicesOf(c, func(id string) bool { return id != frozen.ID || !isDetected })[0]
+			bucket := service.Bucket(objstore.Bucket{Name: "checkpoints"})
 			var longest time.Duration
 			for i := range 20 {
 				start := time.Now()
-				writer.Bucket(objstore.Bucket{Name: "checkpoints"}).AdvanceDir(t.Context(), strconv.Itoa(i))
+				bucket.DirGeneration(t.Context(), strconv.Itoa(i))
+				bucket.AdvanceDir(t.Context(), strconv.Itoa(i))
 				longest = max(longest, time.Since(start))
 			}
 			if longest != want {
