@@ -6,6 +6,8 @@ import (
 	"maps"
 	"net/http"
 	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -66,7 +68,25 @@ func testOpenFileIsSentOnce(w writeTest) {
 	f, err := os.OpenFile(w.a+".tmp", os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	w.ok(err)
 	_, err = f.WriteString(content)
-	w.ok(errors.Join(err, os.Rename(w.a+".tmp", w.a+"model"), f.Close()))
+	w.ok(errors.Join(err, os.Rename(w.a+".tmp", w.a+"model")))
+	w.wantLinked()
+	cached, _ := filepath.Glob(w.c.Nodes[0].CacheDir + "/objects/*/*.data")
+	cached = slices.DeleteFunc(cached, func(name string) bool {
+		info, err := os.Stat(name)
+		return err != nil || info.Size() != size
+	})
+	if len(cached) != 1 {
+		w.Errorf("the cache has the file %d times", len(cached))
+	}
+	w.ok(f.Close())
+	w.c.Origin.Reset()
+	if got, err := os.ReadFile(w.a + "model"); string(got) != content {
+		w.Errorf("the mount has %.20q, %v", got, err)
+	}
+	isModel := func(r origin.Request) bool { return r.Key == w.prefix+"model" }
+	if gets := w.c.Origin.Requests().Of(origin.OpGet).Where(isModel); len(gets) > 0 {
+		w.Errorf("reading the renamed file sent %v", gets)
+	}
 	if got := w.contents(w.b); !maps.Equal(got, map[string]string{"./": "", "model": content}) {
 		w.Errorf("the other mount has %.20q", got)
 	}

@@ -90,16 +90,21 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 	defer r.lockAll(src, dst)()
 	old := r.nodes.state(src)
 	writer, lost := r.nodes.lost.Peek(old.key)
+	populator, isInTransit := r.transit(old)
 	switch caller, _ := process.ID(h.Pid); {
 	case ctx.Err() != nil:
 		return ctx.Err()
 	case old.Failed || (lost && writer == caller && !old.Dirty):
 		return errDiscarded // the object lacks data that the caller wrote
-	case r.isStoredBeforeRename(old):
-		if err := (file{src, r.core}).commit(ctx); err != nil {
-			return err
-		}
+	case isInTransit:
+		err = file{src, r.core}.commitInTransit(ctx)
 		old = r.nodes.state(src)
+	case old.Dirty && old.Joinable && old.version != "": // other mounts may have appended to the old name
+		err = file{src, r.core}.commit(ctx)
+		old = r.nodes.state(src)
+	}
+	if err != nil {
+		return err
 	}
 	e, current, err := r.takeFile(ctx, h, src)
 	if err != nil {
@@ -125,6 +130,9 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 		r.dropKept(kept)
 		return err
 	}
+	if isInTransit {
+		populator.Populate(r.ctx, src.staged, info)
+	}
 	if dst != nil {
 		file{dst, r.core}.unlinkKeeping(kept)
 	}
@@ -144,14 +152,20 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 	return err
 }
 
-// isStoredBeforeRename reports whether the changes of a file go to its old name. Other mounts may have appended to a
-// log there. Most of a large new file has been uploaded there, so a copy at the origin saves sending it again.
-func (r renamer) isStoredBeforeRename(s state) bool {
-	if s.version != "" {
-		return s.Dirty && s.Joinable
-	}
-	isStreamed := !s.Log && r.cfg.Bucket.IsObjectStore() && r.cfg.writeBehind() == Immediate
-	return s.Dirty && isStreamed && s.Size >= minCopiedBytes
+// transit reports whether a file is stored under its old name and then copied at the origin. That saves sending a large
+// new file again, because most of it has been uploaded there. Only the new name is cached, through the populator.
+func (r renamer) transit(s state) (Populator, bool) {
+	populator, ok := r.cfg.Backend.(Populator)
+	isStreamed := !s.Log && !s.Joinable && r.cfg.Bucket.IsObjectStore() && r.cfg.writeBehind() == Immediate
+	return populator, ok && isStreamed && s.Dirty && s.version == "" && s.Size >= minCopiedBytes
+}
+
+// commitInTransit is like commit, but does not cache the file.
+func (f file) commitInTransit(ctx context.Context) error {
+	staged := f.staged
+	staged.IsInTransit = true
+	defer func() { staged.IsInTransit = false }()
+	return f.commit(ctx)
 }
 
 // storeAs replaces target with the content of src. It leaves in target the version that it has replaced.

@@ -76,6 +76,12 @@ type Streamer interface {
 	AbortStreams(context.Context) error
 }
 
+// A Populator is a [Backend] whose Store does not cache a file that has [staging.File.IsInTransit] set.
+type Populator interface {
+	// Populate caches the object info, which has the content of f.
+	Populate(ctx context.Context, f *staging.File, info objstore.Info)
+}
+
 // A Cluster connects a mount to the mounts of the same bucket on all nodes. See "Lookups" in
 // docs/design/writes.md.
 type Cluster interface {

@@ -41,6 +41,8 @@ type File struct {
 	// IsLog marks a log file. Such a file will probably be stored again with more data, so other nodes should not cache
 	// the current version.
 	IsLog bool
+	// IsInTransit marks a file that is about to be renamed. Its present name is not worth caching.
+	IsInTransit bool
 	// Saved goes to the origin with the content.
 	Saved objstore.Saved
 

@@ -42,7 +42,10 @@ type Backend struct {
 	Cache    Cache
 }
 
-var _ writable.Backend = (*Backend)(nil)
+var (
+	_ writable.Backend   = (*Backend)(nil)
+	_ writable.Populator = (*Backend)(nil)
+)
 
 // Names implements [writable.Backend].
 func (b *Backend) Names() (objstore.Namespace, error) {
@@ -83,10 +86,17 @@ func (b *Backend) Store(ctx context.Context, f *staging.File, key, previous stri
 	}
 	if err == nil && f.IsLog {
 		b.Cache.Insert(ctx, b.Bucket.Object(info), content)
-	} else if err == nil {
+	} else if err == nil && !f.IsInTransit {
 		b.Cache.Populate(ctx, b.Bucket.Object(info), content)
 	}
 	return info, err
+}
+
+// Populate implements [writable.Populator].
+func (b *Backend) Populate(ctx context.Context, f *staging.File, info objstore.Info) {
+	if content, err := f.Content(); err == nil {
+		b.Cache.Populate(ctx, b.Bucket.Object(info), content)
+	}
 }
 
 // Moved implements [writable.Backend].
