@@ -21,14 +21,8 @@ func (c *core) mayBeLog(key string) bool {
 	return !pattern.Checkpoints.Match(key) && !c.cfg.AtomicFiles.Without("*").Match(key)
 }
 
-// getParts matches the temporary files of shardwell get. Their names are random, so no later command would remove them.
-const getParts pattern.List = "*.shardwell-part"
-
 // survivesKill reports whether the changes to a file are stored if its writers are killed.
-func (c *core) survivesKill(s state) bool {
-	isAtomic := c.cfg.AtomicFiles.Match(s.key) || getParts.Match(s.key)
-	return s.Log || !isAtomic
-}
+func (c *core) survivesKill(s state) bool { return s.Log || !c.cfg.AtomicFiles.Match(s.key) }
 
 // needsNoClose reports whether the mount stores the changes even if no writer closes the file.
 func (s state) needsNoClose() bool { return (s.Log || s.Killed) && s.unsaved() }

@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -245,16 +244,6 @@ func TestKillDuringHealthyCloseStores(t *testing.T) {
 	m.ok(job.Process.Kill())
 	_ = job.Wait()
 	m.wantStored("f", "\x00")
-}
-
-// No later command would remove the temporary file of a killed get, because its name is random.
-func TestKilledGetLeavesNoPart(t *testing.T) {
-	m := newMount(t)
-	const part = "X.shardwell-part"
-	_ = m.python(strings.Replace(killedRewrite, `"f"`, strconv.Quote(part), 1)).Run()
-	m.sync()
-	m.wantStored(part, "")
-	m.wantCopies("*.killed", "torn")
 }
 
 // Frequent progress queries make the log timer notice the kill before the close does.
