@@ -201,11 +201,15 @@ func (r resolver) statAhead(
 		return nil, confirmation{}, func() {}
 	}
 	dir, _ := path.Split(key)
+	isNext := false      // not a repeated stat
+	maySkipRest := false // as does a program that checks one file in each directory
 	ended = func() {
 		r.scans.mu.Lock()
 		defer r.scans.mu.Unlock()
 		s.last = time.Now()
-		if s.series > 1 {
+		if maySkipRest {
+			r.scans.walkers.Remove(h.Pid)
+		} else if s.series > 1 && isNext {
 			r.scans.walkers.Add(h.Pid, s.last)
 		}
 	}
@@ -215,6 +219,8 @@ func (r resolver) statAhead(
 		return nil, confirmation{}, ended
 	}
 	r.scans.mu.Lock()
+	isNext = i != s.previous
+	maySkipRest = s.previous < 0 && s.names[i].Kind != tree.Dir && len(s.names) > 1
 	result := s.noteStat(i, now, began, r.scans.isWalking(h.Pid, began))
 	r.lookAhead(s, dir, i)
 	r.scans.mu.Unlock()

@@ -147,6 +147,36 @@ func TestASeriesContinuesInTheNextDirectory(t *testing.T) {
 	}
 }
 
+// A program that checks one file in each directory pays for lookups ahead only once, even right after a series.
+func TestOneStatPerDirectoryEndsASeries(t *testing.T) {
+	const dirs, filesPerDir = 40, 2 * aheadPerStat
+	requests := make(map[time.Duration]int)
+	for _, pause := range []time.Duration{0, 2 * maxStatGap} {
+		runLister(t, "%d/0.jpg", dirs, func(t *testing.T, l lister) {
+			for i := range dirs * filesPerDir {
+				l.mem.Put(fmt.Sprintf("%d/%d.jpg", i/filesPerDir, i%filesPerDir), []byte{1})
+			}
+			caller := gofuse.Caller{Pid: statThread}
+			var out gofuse.EntryOut
+			var headers []gofuse.InHeader
+			for _, name := range l.names {
+				l.fs.Lookup(nil, &gofuse.InHeader{NodeId: gofuse.FUSE_ROOT_ID, Caller: caller}, name, &out)
+				headers = append(headers, gofuse.InHeader{NodeId: out.NodeId, Caller: caller})
+			}
+			time.Sleep(pause)
+			for _, header := range headers {
+				l.fs.WaitDir(t.Context(), &gofuse.ReadIn{InHeader: header, Fh: header.NodeId})
+				l.fs.Lookup(nil, &header, "0.jpg", &out)
+			}
+			synctest.Wait()
+			requests[pause] = int(l.requests.Load())
+		})
+	}
+	if got, alone := requests[0], requests[2*maxStatGap]; got > alone+aheadPerStat {
+		t.Errorf("%d requests right after a series, and %d after a pause", got, alone)
+	}
+}
+
 func TestLookupsAheadWasteLittle(t *testing.T) {
 	const stats = 50
 	const alone = 2*stats + 1 // a HEAD and a LIST for each, and a listing of the siblings
