@@ -12,6 +12,9 @@ const (
 	UnsavedDir = ".shardwell-unsaved"
 	// SnapshotDir is the default directory for the manifests of volume snapshots, at the root of the volume's bucket.
 	SnapshotDir = ".shardwell-snapshots"
+	// PartSuffix ends the names of the temporary files of the get command. A writable mount discards such a file if its
+	// writer is killed.
+	PartSuffix = ".shardwell-part"
 )
 
 // IsInternal reports whether a relative path leads to one of Shardwell's own objects. Whatever enumerates a dataset

@@ -3,8 +3,10 @@ package writable
 import (
 	"context"
 	"slices"
+	"strings"
 	"time"
 
+	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable/pattern"
 )
 
@@ -22,7 +24,11 @@ func (c *core) mayBeLog(key string) bool {
 }
 
 // survivesKill reports whether the changes to a file are stored if its writers are killed.
-func (c *core) survivesKill(s state) bool { return s.Log || !c.cfg.AtomicFiles.Match(s.key) }
+func (c *core) survivesKill(s state) bool {
+	return s.Log || (!c.cfg.AtomicFiles.Match(s.key) && !s.isPart())
+}
+
+func (s state) isPart() bool { return strings.HasSuffix(s.key, tree.PartSuffix) }
 
 // needsNoClose reports whether the mount stores the changes even if no writer closes the file.
 func (s state) needsNoClose() bool { return (s.Log || s.Killed) && s.unsaved() }

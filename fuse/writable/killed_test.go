@@ -63,6 +63,21 @@ for name in map(str, range(50)):
 	}
 }
 
+// No later command would remove the temporary file of a killed get, because its name is random.
+func TestKilledGetLeavesNothing(t *testing.T) {
+	m := newMount(t)
+	m.ok(m.python(`if os.fork() == 0:
+    os.write(os.open("f.shardwell-part", os.O_WRONLY | os.O_CREAT), b"torn")
+    os.kill(os.getpid(), 9)
+os.wait()`).Run())
+	if failure := m.sync(); failure != "" {
+		t.Error(failure)
+	}
+	if left, err := os.ReadDir(m.origin); err != nil || len(left) > 0 {
+		t.Errorf("the origin has %v, %v", left, err)
+	}
+}
+
 // A child is killed while its parent, which has written too, holds the file. The parent then dies or exits.
 func TestKillOfOneOfTwoAuthorsKeepsPreviousVersion(t *testing.T) {
 	for _, end := range []string{"os.kill(os.getpid(), 9)", "os.close(1)"} {

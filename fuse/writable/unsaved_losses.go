@@ -76,7 +76,8 @@ func (f file) recordLoss(cause error) {
 	}
 	c.cfg.Backend.Stats().Discarded.Add(1)
 	c.cfg.Logger.Warn("discarded the changes to a file", "key", s.key, "cause", cause)
-	if s.Unlinked || (wasKilled && s.Size == 0 && f.storeErr == nil) { // a temporary file or a lock file
+	isLockFile := s.Size == 0 && f.storeErr == nil
+	if s.Unlinked || (wasKilled && (isLockFile || s.isPart())) { // a temporary file or a lock file
 		return
 	}
 	if errors.Is(cause, errNoCopy) { // the origin is likely to refuse the rescue too
