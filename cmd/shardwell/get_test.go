@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/internal/api/control"
 	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/objstore"
@@ -196,7 +197,7 @@ func TestConcurrentGetsDoNotInterleave(t *testing.T) {
 	get := func(from source) error {
 		return (&getter{from: from, s: streams{err: new(bytes.Buffer)}}).all(t.Context(), "s3://b/d", dir)
 	}
-	if err := os.WriteFile(filepath.Join(dir, "a"+partSuffix), []byte("stale partial file"), 0o644); err != nil {
+	if err := os.WriteFile(filepath.Join(dir, "a"+tree.PartSuffix), []byte("stale partial file"), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	err := get(hookedSource{s, func() {
@@ -210,7 +211,7 @@ func TestConcurrentGetsDoNotInterleave(t *testing.T) {
 	if data, _ := os.ReadFile(filepath.Join(dir, "a")); string(data) != "alpha" {
 		t.Errorf("the file is %q", data)
 	}
-	if left, _ := filepath.Glob(filepath.Join(dir, "*"+partSuffix)); len(left) > 0 {
+	if left, _ := filepath.Glob(filepath.Join(dir, "*"+tree.PartSuffix)); len(left) > 0 {
 		t.Errorf("%q are left", left)
 	}
 }

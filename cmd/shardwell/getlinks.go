@@ -144,7 +144,7 @@ func (l *linker) create(base, name string) error {
 		return fmt.Errorf("is a link to %s, but %s is not part of this copy: remove it, or use an empty directory",
 			printable.String(uri), printable.String(path.Join(l.root.Name(), foreign)))
 	}
-	temp := path.Join(path.Dir(name), rand.Text()+partSuffix)
+	temp := path.Join(path.Dir(name), rand.Text()+tree.PartSuffix)
 	if err := l.root.Symlink(target, temp); err != nil {
 		return err
 	}

@@ -17,9 +17,6 @@ import (
 	"github.com/shardwell/shardwell/fuse/tree"
 )
 
-// partSuffix ends the name of each temporary file.
-const partSuffix = ".shardwell-part"
-
 var errCopyInProgress = errors.New("another shardwell get is copying it: wait for it or use another directory")
 
 // isInMount reports whether root is known to be in a Shardwell mount.
@@ -43,13 +40,13 @@ func isInMount(root *os.Root) bool {
 func (g *getter) createPart(to string) (f *os.File, part string, err error) {
 	dir, base := path.Split(to)
 	if g.isInMount {
-		part = dir + rand.Text() + partSuffix
+		part = dir + rand.Text() + tree.PartSuffix
 		f, err = g.root.OpenFile(part, os.O_CREATE|os.O_WRONLY, 0o644)
 		return f, part, err
 	}
-	part = to + partSuffix
-	if len(base+partSuffix) > tree.MaxNameBytes {
-		part = fmt.Sprintf("%s%x%s", dir, sha256.Sum256([]byte(base)), partSuffix)
+	part = to + tree.PartSuffix
+	if len(base+tree.PartSuffix) > tree.MaxNameBytes {
+		part = fmt.Sprintf("%s%x%s", dir, sha256.Sum256([]byte(base)), tree.PartSuffix)
 	}
 	for {
 		f, err = openLocked(g.root, part, os.O_CREATE|os.O_EXCL)

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/shardwell/shardwell/fuse/tree"
 	"golang.org/x/sys/unix"
 )
 
@@ -23,7 +24,7 @@ func TestGetWritesOnlyToFilesThatItCreates(t *testing.T) {
 	} {
 		dir := t.TempDir()
 		other, copied := filepath.Join(dir, "other"), filepath.Join(dir, "a")
-		if err := errors.Join(os.WriteFile(other, []byte("other"), 0o666), plant(other, copied+partSuffix)); err != nil {
+		if err := errors.Join(os.WriteFile(other, []byte("other"), 0o666), plant(other, copied+tree.PartSuffix)); err != nil {
 			t.Fatal(err)
 		}
 		g := &getter{from: fakeSource{"d/a": "alpha"}, s: streams{err: io.Discard}}

@@ -271,9 +271,9 @@ func (g *getter) under(ctx context.Context, uri, prefix string, known []objects.
 				printable.String(name)))
 		case e.Kind == tree.Dir:
 			err = g.startDir(ctx, uri, name, below[name])
-		case strings.HasSuffix(name, partSuffix):
+		case strings.HasSuffix(name, tree.PartSuffix):
 			g.fail(fmt.Errorf("%s: ends in %s, which is reserved for incomplete files: copy it separately",
-				printable.String(name), partSuffix))
+				printable.String(name), tree.PartSuffix))
 		default:
 			err = g.startFile(ctx, uri, name, objects.Entry{Size: e.Size, Version: e.ETag})
 		}
