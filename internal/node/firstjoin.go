@@ -6,6 +6,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"github.com/shardwell/shardwell/peer/cluster"
 )
 
 // The files that hold a time, as a protobuf Timestamp.
@@ -17,6 +19,9 @@ const (
 	stampsFile   = "stamps-since"
 	maxTimeBytes = 64
 )
+
+// maxRejoinTime exceeds the time for which a restarted node without --join is alone.
+const maxRejoinTime = 5 * time.Minute
 
 // savedTime returns the time in a file. If there is none, it saves initial.
 func (n *Node) savedTime(file string, initial time.Time) time.Time {
@@ -48,14 +53,28 @@ func (n *Node) adoptStamps(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		since := n.cluster.StampsSince()
-		if n.cluster.StampsMayBegin() {
-			since = time.Now()
-		}
-		if !since.IsZero() && since.Before(n.cluster.ownStampsSince) {
+		mayBegin := n.cluster.StampsMayBegin()
+		since := nextStampsSince(n.cluster.ownStampsSince, n.cluster.StampsSince(), mayBegin, time.Now())
+		if !since.Equal(n.cluster.ownStampsSince) {
 			n.cluster.ownStampsSince = since
 			n.saveTime(stampsFile, since)
 			_ = n.cluster.Group.SetStampsSince(ctx, since.UnixNano()) // it takes effect even after a timeout
 		}
 	}
+}
+
+// nextStampsSince returns the time that a node advertises instead of own. earliest and mayBegin describe the cluster.
+func nextStampsSince(own, earliest time.Time, mayBegin bool, now time.Time) time.Time {
+	notBegun := time.Unix(0, cluster.StampsNotBegun)
+	isUpgrading := earliest.IsZero() && !mayBegin
+	switch {
+	case mayBegin && own.Equal(notBegun):
+		return now
+	case isUpgrading && now.Sub(own) < maxRejoinTime:
+		// The node has begun before its cluster found it again. What is cached until the upgrade ends must stay valid.
+		return notBegun
+	case !earliest.IsZero() && earliest.Before(own):
+		return earliest
+	}
+	return own
 }
