@@ -32,11 +32,10 @@ func isInMount(root *os.Root) bool {
 }
 
 // createPart creates the temporary file for the file to, and returns it with its name. It never opens a file that
-// somebody else has put there.
+// another user has created.
 //
 // The name normally follows from to, so that the next command frees the space of one that was killed. That takes O_EXCL
-// and a lock, each of which costs a mount several requests. In a mount, the name is therefore one that nobody can
-// guess.
+// and a lock, each of which costs a mount several requests. In a mount, the name is therefore random.
 func (g *getter) createPart(to string) (f *os.File, part string, err error) {
 	dir, base := path.Split(to)
 	if g.isInMount {

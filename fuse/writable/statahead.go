@@ -201,8 +201,8 @@ func (r resolver) statAhead(
 		return nil, confirmation{}, func() {}
 	}
 	dir, _ := path.Split(key)
-	isNext := false      // not a repeated stat
-	maySkipRest := false // as does a program that checks one file in each directory
+	isNext := false      // this stat is for another name than the previous one
+	maySkipRest := false // this is the directory's first stat, and the program may check only this file
 	ended = func() {
 		r.scans.mu.Lock()
 		defer r.scans.mu.Unlock()
