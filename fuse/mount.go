@@ -213,6 +213,12 @@ func (s *Session) SetPrefetch(mode prefetch.Mode) {
 	s.readahead.set(mode.KernelReadahead("", false))
 }
 
+// IsDisconnected reports whether a call has failed because the mount's server has ended. The kernel gives ECONNABORTED
+// to the calls that were waiting at that moment, and ENOTCONN to later ones.
+func IsDisconnected(err error) bool {
+	return errors.Is(err, unix.ENOTCONN) || errors.Is(err, unix.ECONNABORTED)
+}
+
 // statfsTimeout is how long Connected waits. A running server replies immediately.
 const statfsTimeout = 2 * time.Second
 
@@ -226,7 +232,7 @@ func Connected(dir string) bool {
 	}()
 	select {
 	case err := <-result:
-		return !errors.Is(err, unix.ENOTCONN) && !errors.Is(err, unix.ECONNABORTED)
+		return !IsDisconnected(err)
 	case <-time.After(statfsTimeout):
 		return true
 	}

@@ -74,7 +74,7 @@ func awaitReport(ctx context.Context, dir string, watch bool) (*report.MountStat
 	if err == nil {
 		return r, nil
 	}
-	isUnserved := errors.Is(err, control.ErrUnresponsive) || errors.Is(err, unix.ENOTCONN)
+	isUnserved := errors.Is(err, control.ErrUnresponsive) || fuse.IsDisconnected(err)
 	if isUnserved && isServiceDown(ctx) {
 		return nil, fmt.Errorf("%s does not answer, and %w: %s", dir, errServiceDown, serviceRemedy)
 	}
