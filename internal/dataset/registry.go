@@ -119,6 +119,15 @@ func (r *Registry) Run(ctx context.Context) {
 	group.Wait()
 }
 
+// CatchUp fetches the rules that have not reached this node yet. Call it before removing pins or data.
+func (r *Registry) CatchUp(ctx context.Context) {
+	var group sync.WaitGroup
+	group.Go(func() { r.admin.CatchUp(ctx) })
+	group.Go(func() { r.tenants.CatchUp(ctx) })
+	group.Wait()
+	r.update(nil) // a concurrent delivery may have stored a rule without having rebuilt the view yet
+}
+
 // update rebuilds the view after the tables have changed. received holds the entries from another member, if any. If
 // they include a pin or an administrator's replication rule, update saves it to disk, because nobody renews those.
 func (r *Registry) update(received []ruleEntry) {

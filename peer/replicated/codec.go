@@ -46,6 +46,9 @@ func encodeEntries[K comparable, V any](entries []Entry[K, V], now time.Time) *r
 	return message
 }
 
+// encoded returns the whole map as a message.
+func (m *Map[K, V]) encoded() *replicatedpb.Entries { return encodeEntries(m.Entries(), time.Now()) }
+
 func (m *Map[K, V]) decodeEntries(message *replicatedpb.Entries) ([]Entry[K, V], error) {
 	var entries []Entry[K, V]
 	for _, e := range message.GetEntries() {

@@ -104,7 +104,7 @@ func NewMap[K comparable, V any](overlay *Overlay, cfg Config[K, V]) *Map[K, V] 
 			cfg.Logger.Warn("ignoring unreadable replicated state", "file", cfg.Name, "error", err)
 		}
 	}
-	overlay.register(cfg.Name, m.receive)
+	overlay.register(cfg.Name, m)
 	return m
 }
 

@@ -27,24 +27,37 @@ type Overlay struct {
 	mu        sync.Mutex
 	cachedFor *ring.Table
 	cached    []string
-	receivers map[string]receiver // by map name
+	replicas  map[string]replica // by map name
 }
 
-// A receiver merges an update into one map.
-type receiver func(*replicatedpb.PushRequest) error
+// A replica is a [Map] of any type.
+type replica interface {
+	receive(*replicatedpb.PushRequest) error
+	encoded() *replicatedpb.Entries
+}
 
 // NewOverlay returns an overlay that connects the live members. table must return the current ring. NewOverlay
 // registers an RPC service on endpoint, so create only one overlay per endpoint and use it for all maps.
 func NewOverlay(endpoint *rpc.Endpoint, table func() *ring.Table) *Overlay {
-	o := &Overlay{endpoint: endpoint, table: table, receivers: make(map[string]receiver)}
+	o := &Overlay{endpoint: endpoint, table: table, replicas: make(map[string]replica)}
 	replicatedpb.RegisterMapsServer(endpoint, server{overlay: o})
 	return o
 }
 
-func (o *Overlay) register(name string, receive receiver) {
+func (o *Overlay) register(name string, r replica) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	o.receivers[name] = receive
+	o.replicas[name] = r
+}
+
+func (o *Overlay) replica(name string) (replica, error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	r := o.replicas[name]
+	if r == nil {
+		return nil, fmt.Errorf("unknown map %.64q", name)
+	}
+	return r, nil
 }
 
 type server struct {
@@ -53,13 +66,36 @@ type server struct {
 }
 
 func (s server) Push(_ context.Context, req *replicatedpb.PushRequest) (*replicatedpb.PushResponse, error) {
-	s.overlay.mu.Lock()
-	receive := s.overlay.receivers[req.GetMap()]
-	s.overlay.mu.Unlock()
-	if receive == nil {
-		return nil, fmt.Errorf("unknown map %.64q", req.GetMap())
+	r, err := s.overlay.replica(req.GetMap())
+	if err != nil {
+		return nil, err
 	}
-	return &replicatedpb.PushResponse{}, receive(req)
+	return &replicatedpb.PushResponse{}, r.receive(req)
+}
+
+func (s server) Pull(_ context.Context, req *replicatedpb.PullRequest) (*replicatedpb.Entries, error) {
+	r, err := s.overlay.replica(req.GetMap())
+	if err != nil {
+		return nil, err
+	}
+	return r.encoded(), nil
+}
+
+// sources returns the members from which a map catches up: the neighbors, and the member that has run longest. After a
+// cluster has grown, all neighbors can be as new as this node.
+func (o *Overlay) sources() []string {
+	ids := slices.Clone(o.neighbors())
+	var oldest *ring.Member
+	for _, m := range o.table().Members() {
+		isCandidate := m.ID != o.endpoint.Self() && m.State == ring.Alive
+		if isCandidate && (oldest == nil || m.Started < oldest.Started) {
+			oldest = &m
+		}
+	}
+	if oldest != nil && !slices.Contains(ids, oldest.ID) {
+		ids = append(ids, oldest.ID)
+	}
+	return ids
 }
 
 func (o *Overlay) neighbors() []string {

@@ -252,3 +252,30 @@ func TestLongEntriesAndTheirTombstonesCountByLength(t *testing.T) {
 		}
 	})
 }
+
+// A newcomer catches up although no member sends it anything, and although its neighbors are as new as it is.
+func TestCatchUpAfterGrowth(t *testing.T) {
+	withMaps(t, 2, func(t *testing.T, c *rpctest.Cluster, all []*testMap) {
+		set(t, all[0], testEntry{Key: 1, Value: 7, TTL: time.Hour})
+		time.Sleep(time.Second)
+		members := c.History.Current().Members()
+		var newcomers []*testMap
+		for i := range 30 {
+			n := c.Start(fmt.Sprint("new", i))
+			members = append(members, ring.Member{ID: n.ID, Started: 1})
+			cfg := Config[int, int]{Name: "test", Codec: testCodec, MaxEntries: testLimit}
+			newcomers = append(newcomers, NewMap(NewOverlay(n.Endpoint, c.History.Current), cfg))
+		}
+		table, err := ring.Build(c.History.Current(), members)
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.History.Push(table)
+		for i, m := range newcomers {
+			m.CatchUp(t.Context())
+			if got := m.Get(1); got.Value != 7 || !got.Live(time.Now()) {
+				t.Errorf("newcomer %d has %+v", i, got)
+			}
+		}
+	})
+}

@@ -32,7 +32,7 @@ func (m *Map[K, V]) Save() {
 		return
 	}
 	m.savedAt = time.Now()
-	data, err := proto.Marshal(encodeEntries(m.Entries(), m.savedAt))
+	data, err := proto.Marshal(m.encoded())
 	if err == nil {
 		err = m.cfg.State.WriteState(m.cfg.Name, data)
 	}

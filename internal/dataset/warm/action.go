@@ -6,15 +6,18 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pull"
+	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
@@ -39,8 +42,14 @@ const (
 	PlanEviction Action = "plan-evict"
 )
 
-// missingPerStatus is the number of missing parts that an action collects before it reports them.
-const missingPerStatus = 256
+const (
+	// missingPerStatus is the number of missing parts that an action collects before it reports them.
+	missingPerStatus = 256
+
+	// maxRingWait is how long an action waits for the ring to include a member that has just joined.
+	maxRingWait      = 3 * member.DefaultBatch
+	ringPollInterval = 20 * time.Millisecond
+)
 
 // Apply performs an action on t and calls report with each status update. If t names no zones or nodes, it applies to
 // this node's zone. When Apply returns nil, the last status holds the result, which may show missing objects or a
@@ -70,6 +79,7 @@ func (s *Service) Apply(ctx context.Context, action Action, t *Target, report fu
 	if err := validateForAdmin(t); err != nil {
 		return err
 	}
+	s.prepare(ctx, action)
 	t = proto.CloneOf(t)
 	if len(t.Zones) == 0 && len(t.Nodes) == 0 {
 		t.Zones = []string{s.cfg.Policy.Layout.Zone}
@@ -92,6 +102,27 @@ func (s *Service) Apply(ctx context.Context, action Action, t *Target, report fu
 		local := adminPass{pass{inventory: p, status: &Status{}}}
 		return local.apply(ctx, action, report)
 	})
+}
+
+// prepare brings this node up to date for an action. The ring takes changes of the membership in batches, and without
+// the latest batch a warm-up would place data where its owners do not look. A removal must also know every pin.
+func (s *Service) prepare(ctx context.Context, action Action) {
+	history := s.cfg.Policy.Layout.Ring
+	table := history.Current()
+	isMissing := func(m member.Member) bool {
+		placed := table.Member(m.ID)
+		return m.State == member.Alive && (placed == nil || !dataset.Alive(placed))
+	}
+	if slices.ContainsFunc(s.cfg.Members(), isMissing) {
+		for start := time.Now(); history.Current() == table && time.Since(start) < maxRingWait; {
+			if backoff.Sleep(ctx, ringPollInterval) != nil {
+				return
+			}
+		}
+	}
+	if action == Unpin || action == Evict || action == PlanEviction {
+		s.cfg.Policy.Registry.CatchUp(ctx)
+	}
 }
 
 // startDryRun returns the action to perform. For [PlanEviction], that is an eviction that changes nothing.

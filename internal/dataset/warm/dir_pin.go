@@ -52,6 +52,7 @@ func (p *dirPass) pin(ctx context.Context, report func(*Status) error) error {
 	}
 	previous, isRenewal := p.registry.Reservation(pin.Name)
 	if isRenewal {
+		p.registry.CatchUp(ctx)
 		p.unpinned = []dataset.Rule{previous}
 		p.spareOthers()
 		p.releaseDeleted(ctx, p.datasets)
@@ -155,6 +156,7 @@ func (p *dirPass) describePins() {
 // ReleasePins removes an owner's pins on the given directories and below them, in all zones and at all endpoints. It
 // compares only names, so it needs neither a mount nor access to the origin.
 func (s *Service) ReleasePins(ctx context.Context, owner string, uris []string) *Status {
+	s.prepare(ctx, Unpin)
 	p := pass{status: &Status{}}
 	var released []dataset.Rule
 	for _, pin := range pinsOf(s.cfg.Policy.Registry, owner) {

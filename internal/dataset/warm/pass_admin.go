@@ -119,6 +119,7 @@ func (p *adminPass) releaseDeleted(ctx context.Context) {
 	if p.pinFor() <= 0 || ctx.Err() != nil {
 		return
 	}
+	p.registry.CatchUp(ctx)
 	if _, err := p.evictDeleted(ctx, p.datasets, p.datasets); err != nil {
 		p.cfg.Logger.Warn("deleted files may stay pinned", "target", p.target.Name, "error", err)
 	}

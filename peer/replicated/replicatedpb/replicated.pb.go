@@ -128,6 +128,50 @@ func (*PushResponse) Descriptor() ([]byte, []int) {
 	return file_peer_replicated_replicatedpb_replicated_proto_rawDescGZIP(), []int{1}
 }
 
+type PullRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Map           string                 `protobuf:"bytes,1,opt,name=map,proto3" json:"map,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PullRequest) Reset() {
+	*x = PullRequest{}
+	mi := &file_peer_replicated_replicatedpb_replicated_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PullRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PullRequest) ProtoMessage() {}
+
+func (x *PullRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_peer_replicated_replicatedpb_replicated_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PullRequest.ProtoReflect.Descriptor instead.
+func (*PullRequest) Descriptor() ([]byte, []int) {
+	return file_peer_replicated_replicatedpb_replicated_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *PullRequest) GetMap() string {
+	if x != nil {
+		return x.Map
+	}
+	return ""
+}
+
 // Entries is a part of a map in transit, or a whole map on disk.
 type Entries struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -139,7 +183,7 @@ type Entries struct {
 
 func (x *Entries) Reset() {
 	*x = Entries{}
-	mi := &file_peer_replicated_replicatedpb_replicated_proto_msgTypes[2]
+	mi := &file_peer_replicated_replicatedpb_replicated_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -151,7 +195,7 @@ func (x *Entries) String() string {
 func (*Entries) ProtoMessage() {}
 
 func (x *Entries) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_replicated_replicatedpb_replicated_proto_msgTypes[2]
+	mi := &file_peer_replicated_replicatedpb_replicated_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -164,7 +208,7 @@ func (x *Entries) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Entries.ProtoReflect.Descriptor instead.
 func (*Entries) Descriptor() ([]byte, []int) {
-	return file_peer_replicated_replicatedpb_replicated_proto_rawDescGZIP(), []int{2}
+	return file_peer_replicated_replicatedpb_replicated_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Entries) GetTime() *timestamppb.Timestamp {
@@ -193,7 +237,7 @@ type Entry struct {
 
 func (x *Entry) Reset() {
 	*x = Entry{}
-	mi := &file_peer_replicated_replicatedpb_replicated_proto_msgTypes[3]
+	mi := &file_peer_replicated_replicatedpb_replicated_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -205,7 +249,7 @@ func (x *Entry) String() string {
 func (*Entry) ProtoMessage() {}
 
 func (x *Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_peer_replicated_replicatedpb_replicated_proto_msgTypes[3]
+	mi := &file_peer_replicated_replicatedpb_replicated_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -218,7 +262,7 @@ func (x *Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Entry.ProtoReflect.Descriptor instead.
 func (*Entry) Descriptor() ([]byte, []int) {
-	return file_peer_replicated_replicatedpb_replicated_proto_rawDescGZIP(), []int{3}
+	return file_peer_replicated_replicatedpb_replicated_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Entry) GetItem() *anypb.Any {
@@ -259,7 +303,9 @@ const file_peer_replicated_replicatedpb_replicated_proto_rawDesc = "" +
 	"\x04from\x18\x02 \x01(\tR\x04from\x12\x16\n" +
 	"\x06resync\x18\x03 \x01(\bR\x06resync\x12:\n" +
 	"\aentries\x18\x04 \x01(\v2 .shardwell.replicated.v1.EntriesR\aentries\"\x0e\n" +
-	"\fPushResponse\"s\n" +
+	"\fPushResponse\"\x1f\n" +
+	"\vPullRequest\x12\x10\n" +
+	"\x03map\x18\x01 \x01(\tR\x03map\"s\n" +
 	"\aEntries\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x128\n" +
 	"\aentries\x18\x02 \x03(\v2\x1e.shardwell.replicated.v1.EntryR\aentries\"\xae\x01\n" +
@@ -267,9 +313,10 @@ const file_peer_replicated_replicatedpb_replicated_proto_rawDesc = "" +
 	"\x04item\x18\x01 \x01(\v2\x14.google.protobuf.AnyR\x04item\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x03R\aversion\x12+\n" +
 	"\x03ttl\x18\x03 \x01(\v2\x19.google.protobuf.DurationR\x03ttl\x124\n" +
-	"\aexpires\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires2[\n" +
+	"\aexpires\x18\x04 \x01(\v2\x1a.google.protobuf.TimestampR\aexpires2\xab\x01\n" +
 	"\x04Maps\x12S\n" +
-	"\x04Push\x12$.shardwell.replicated.v1.PushRequest\x1a%.shardwell.replicated.v1.PushResponseB=Z;github.com/shardwell/shardwell/peer/replicated/replicatedpbb\x06proto3"
+	"\x04Push\x12$.shardwell.replicated.v1.PushRequest\x1a%.shardwell.replicated.v1.PushResponse\x12N\n" +
+	"\x04Pull\x12$.shardwell.replicated.v1.PullRequest\x1a .shardwell.replicated.v1.EntriesB=Z;github.com/shardwell/shardwell/peer/replicated/replicatedpbb\x06proto3"
 
 var (
 	file_peer_replicated_replicatedpb_replicated_proto_rawDescOnce sync.Once
@@ -283,27 +330,30 @@ func file_peer_replicated_replicatedpb_replicated_proto_rawDescGZIP() []byte {
 	return file_peer_replicated_replicatedpb_replicated_proto_rawDescData
 }
 
-var file_peer_replicated_replicatedpb_replicated_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_peer_replicated_replicatedpb_replicated_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_peer_replicated_replicatedpb_replicated_proto_goTypes = []any{
 	(*PushRequest)(nil),           // 0: shardwell.replicated.v1.PushRequest
 	(*PushResponse)(nil),          // 1: shardwell.replicated.v1.PushResponse
-	(*Entries)(nil),               // 2: shardwell.replicated.v1.Entries
-	(*Entry)(nil),                 // 3: shardwell.replicated.v1.Entry
-	(*timestamppb.Timestamp)(nil), // 4: google.protobuf.Timestamp
-	(*anypb.Any)(nil),             // 5: google.protobuf.Any
-	(*durationpb.Duration)(nil),   // 6: google.protobuf.Duration
+	(*PullRequest)(nil),           // 2: shardwell.replicated.v1.PullRequest
+	(*Entries)(nil),               // 3: shardwell.replicated.v1.Entries
+	(*Entry)(nil),                 // 4: shardwell.replicated.v1.Entry
+	(*timestamppb.Timestamp)(nil), // 5: google.protobuf.Timestamp
+	(*anypb.Any)(nil),             // 6: google.protobuf.Any
+	(*durationpb.Duration)(nil),   // 7: google.protobuf.Duration
 }
 var file_peer_replicated_replicatedpb_replicated_proto_depIdxs = []int32{
-	2, // 0: shardwell.replicated.v1.PushRequest.entries:type_name -> shardwell.replicated.v1.Entries
-	4, // 1: shardwell.replicated.v1.Entries.time:type_name -> google.protobuf.Timestamp
-	3, // 2: shardwell.replicated.v1.Entries.entries:type_name -> shardwell.replicated.v1.Entry
-	5, // 3: shardwell.replicated.v1.Entry.item:type_name -> google.protobuf.Any
-	6, // 4: shardwell.replicated.v1.Entry.ttl:type_name -> google.protobuf.Duration
-	4, // 5: shardwell.replicated.v1.Entry.expires:type_name -> google.protobuf.Timestamp
+	3, // 0: shardwell.replicated.v1.PushRequest.entries:type_name -> shardwell.replicated.v1.Entries
+	5, // 1: shardwell.replicated.v1.Entries.time:type_name -> google.protobuf.Timestamp
+	4, // 2: shardwell.replicated.v1.Entries.entries:type_name -> shardwell.replicated.v1.Entry
+	6, // 3: shardwell.replicated.v1.Entry.item:type_name -> google.protobuf.Any
+	7, // 4: shardwell.replicated.v1.Entry.ttl:type_name -> google.protobuf.Duration
+	5, // 5: shardwell.replicated.v1.Entry.expires:type_name -> google.protobuf.Timestamp
 	0, // 6: shardwell.replicated.v1.Maps.Push:input_type -> shardwell.replicated.v1.PushRequest
-	1, // 7: shardwell.replicated.v1.Maps.Push:output_type -> shardwell.replicated.v1.PushResponse
-	7, // [7:8] is the sub-list for method output_type
-	6, // [6:7] is the sub-list for method input_type
+	2, // 7: shardwell.replicated.v1.Maps.Pull:input_type -> shardwell.replicated.v1.PullRequest
+	1, // 8: shardwell.replicated.v1.Maps.Push:output_type -> shardwell.replicated.v1.PushResponse
+	3, // 9: shardwell.replicated.v1.Maps.Pull:output_type -> shardwell.replicated.v1.Entries
+	8, // [8:10] is the sub-list for method output_type
+	6, // [6:8] is the sub-list for method input_type
 	6, // [6:6] is the sub-list for extension type_name
 	6, // [6:6] is the sub-list for extension extendee
 	0, // [0:6] is the sub-list for field type_name
@@ -320,7 +370,7 @@ func file_peer_replicated_replicatedpb_replicated_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_peer_replicated_replicatedpb_replicated_proto_rawDesc), len(file_peer_replicated_replicatedpb_replicated_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   4,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

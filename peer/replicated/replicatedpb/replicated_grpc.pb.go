@@ -20,6 +20,7 @@ const _ = grpc.SupportPackageIsVersion9
 
 const (
 	Maps_Push_FullMethodName = "/shardwell.replicated.v1.Maps/Push"
+	Maps_Pull_FullMethodName = "/shardwell.replicated.v1.Maps/Pull"
 )
 
 // MapsClient is the client API for Maps service.
@@ -28,6 +29,8 @@ const (
 type MapsClient interface {
 	// Push delivers changed entries of one map to a neighbor.
 	Push(ctx context.Context, in *PushRequest, opts ...grpc.CallOption) (*PushResponse, error)
+	// Pull returns all entries of one map.
+	Pull(ctx context.Context, in *PullRequest, opts ...grpc.CallOption) (*Entries, error)
 }
 
 type mapsClient struct {
@@ -48,12 +51,24 @@ func (c *mapsClient) Push(ctx context.Context, in *PushRequest, opts ...grpc.Cal
 	return out, nil
 }
 
+func (c *mapsClient) Pull(ctx context.Context, in *PullRequest, opts ...grpc.CallOption) (*Entries, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(Entries)
+	err := c.cc.Invoke(ctx, Maps_Pull_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // MapsServer is the server API for Maps service.
 // All implementations must embed UnimplementedMapsServer
 // for forward compatibility.
 type MapsServer interface {
 	// Push delivers changed entries of one map to a neighbor.
 	Push(context.Context, *PushRequest) (*PushResponse, error)
+	// Pull returns all entries of one map.
+	Pull(context.Context, *PullRequest) (*Entries, error)
 	mustEmbedUnimplementedMapsServer()
 }
 
@@ -66,6 +81,9 @@ type UnimplementedMapsServer struct{}
 
 func (UnimplementedMapsServer) Push(context.Context, *PushRequest) (*PushResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Push not implemented")
+}
+func (UnimplementedMapsServer) Pull(context.Context, *PullRequest) (*Entries, error) {
+	return nil, status.Error(codes.Unimplemented, "method Pull not implemented")
 }
 func (UnimplementedMapsServer) mustEmbedUnimplementedMapsServer() {}
 func (UnimplementedMapsServer) testEmbeddedByValue()              {}
@@ -106,6 +124,24 @@ func _Maps_Push_Handler(srv interface{}, ctx context.Context, dec func(interface
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Maps_Pull_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(PullRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(MapsServer).Pull(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Maps_Pull_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(MapsServer).Pull(ctx, req.(*PullRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Maps_ServiceDesc is the grpc.ServiceDesc for Maps service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -116,6 +152,10 @@ var Maps_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Push",
 			Handler:    _Maps_Push_Handler,
+		},
+		{
+			MethodName: "Pull",
+			Handler:    _Maps_Pull_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},
