@@ -231,6 +231,7 @@ func (p *prober) findForm(ctx context.Context, condition string, try trial) (str
 func (p *prober) creating(condition string, write writeFunc) trial {
 	write = p.remembering(write)
 	isAccepted := condition == PutCreate && !p.mayDelete // the opening trial has shown it for the first form
+	both := p.newPair()
 	return func(ctx context.Context, w Publisher) error {
 		valid := func() error {
 			if isAccepted {
@@ -244,13 +245,14 @@ func (p *prober) creating(condition string, write writeFunc) trial {
 			_, err = write(ctx, w, key, "")
 			return asRefusal(err)
 		}
-		return p.both(valid, func() error { return p.overwrite(ctx, w, write, "") })
+		return both(valid, func() error { return p.overwrite(ctx, w, write, "") })
 	}
 }
 
 // replacing returns a trial that replaces the current version of a key, and a version that the key does not have.
 func (p *prober) replacing(write writeFunc) trial {
 	write = p.remembering(write)
+	both := p.newPair()
 	return func(ctx context.Context, w Publisher) error {
 		valid := func() error {
 			old, err := p.existing(ctx)
@@ -266,7 +268,7 @@ func (p *prober) replacing(write writeFunc) trial {
 			}
 			return nil
 		}
-		return p.both(valid, func() error { return p.overwrite(ctx, w, write, p.first.ETag) })
+		return both(valid, func() error { return p.overwrite(ctx, w, write, p.first.ETag) })
 	}
 }
 
@@ -280,17 +282,30 @@ func (p *prober) overwrite(ctx context.Context, w Publisher, write writeFunc, pr
 	return asRefusal(wantConflict(err))
 }
 
-// both runs the two halves of a trial, at once unless they share an object. The error of the first takes precedence.
-func (p *prober) both(valid, conflicting func() error) error {
-	if !p.mayDelete {
-		if err := valid(); err != nil {
-			return err
+// newPair returns a function that runs the two halves of a trial, once for each form. The first form usually works, so
+// its halves run at once, unless they share an object. The origin usually ignores a later form, which the conflicting
+// half alone shows.
+func (p *prober) newPair() func(valid, conflicting func() error) error {
+	forms := 0
+	return func(valid, conflicting func() error) error {
+		forms++
+		switch {
+		case !p.mayDelete:
+			return inOrder(valid, conflicting)
+		case forms > 1:
+			return inOrder(conflicting, valid)
 		}
-		return conflicting()
+		var second errgroup.Group
+		second.Go(conflicting)
+		return cmp.Or(valid(), second.Wait())
 	}
-	var second errgroup.Group
-	second.Go(conflicting)
-	return cmp.Or(valid(), second.Wait())
+}
+
+func inOrder(first, second func() error) error {
+	if err := first(); err != nil {
+		return err
+	}
+	return second()
 }
 
 // missing returns a key that a trial may create. If possible, it is a deleted one, because some servers mistake the
