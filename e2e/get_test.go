@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"net/http"
+	"strings"
 	"sync"
 	"testing"
 
@@ -114,6 +115,16 @@ func TestGetIntoAWritableMount(t *testing.T) {
 		}
 		must(t, readAll(map[int]string{0: w.a}, "source/", objects))
 	}
+	large := put(t, c, "large/", 1, 65<<20) // a copy at the origin would leave a second version in a versioned bucket
+	c.Origin.Reset()
+	_, err := c.Nodes[0].Run("get", bucketURI+"large/", w.a+"large")
+	must(t, err)
+	for _, r := range c.Origin.Requests() {
+		if r.Method == http.MethodPut && (r.Copy || strings.HasSuffix(r.Key, ".shardwell-part")) {
+			t.Errorf("the copy of a large file sent %+v", r)
+		}
+	}
+	must(t, readAll(map[int]string{0: w.a + "large"}, "large/", large))
 	c.Origin.SetFault(func(r origin.Request) *origin.Fault {
 		if r.Method == http.MethodPut && r.Key == w.prefix+"refused/0001" {
 			return &origin.Fault{Status: http.StatusForbidden}

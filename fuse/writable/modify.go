@@ -179,11 +179,15 @@ func (s *state) noteChange(off int64) {
 	}
 }
 
-// stream lets the backend send a file early. A log is stored from copies, and an unlinked file never.
+// mayStream reports whether the file can be sent while it is written. A log is stored from copies, an unlinked file
+// never, and a temporary file of the get command only under its final name.
+func (s state) mayStream() bool { return !s.Log && !s.Unlinked && !s.isPart() }
+
+// stream lets the backend send a file early, if the file is likely to be stored under its present name.
 func (f file) stream(staged *staging.File) {
 	streamer, ok := f.fs.cfg.Backend.(Streamer)
 	s := f.current()
-	if ok && !s.Log && !s.Unlinked {
+	if ok && s.mayStream() {
 		streamer.Stream(staged, s.key, s.version)
 	}
 }

@@ -156,7 +156,7 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 // new file again, because most of it has been uploaded there. Only the new name is cached, through the populator.
 func (r renamer) transit(s state) (Populator, bool) {
 	populator, ok := r.cfg.Backend.(Populator)
-	isStreamed := !s.Log && !s.Joinable && r.cfg.Bucket.IsObjectStore() && r.cfg.writeBehind() == Immediate
+	isStreamed := s.mayStream() && !s.Joinable && r.cfg.Bucket.IsObjectStore() && r.cfg.writeBehind() == Immediate
 	return populator, ok && isStreamed && s.Dirty && s.version == "" && s.Size >= minCopiedBytes
 }
 
