@@ -46,6 +46,18 @@ func (s *Store) scan(ctx context.Context, scannedBytes *atomic.Int64) Scan {
 	return result
 }
 
+// PinnedBytes scans the cache, and returns the pinned data in each directory. A node without disks has the key nil.
+func (s *Store) PinnedBytes(ctx context.Context) map[*disk.Dir]int64 {
+	byDir := make(map[*disk.Dir]int64)
+	_, _ = s.walk(ctx, nil, func(o storedObject) error { // after a failure, the result is a lower bound
+		if pinned := s.usageOf(o).PinnedBytes; pinned > 0 {
+			byDir[s.Disks.DirFor(o.id)] += disk.QuotaBytes(s.Policy.Layout.Geometry, o.Object, pinned)
+		}
+		return nil
+	})
+	return byDir
+}
+
 // usageOf returns the figures of one object. Their directory is the object's key.
 func (s *Store) usageOf(o storedObject) DirUsage {
 	policy := s.Policy

@@ -53,6 +53,17 @@ func (r *Registry) UserPins() (pins []Pin) {
 	return pins
 }
 
+// UserPinBytes returns the capacity that the pins of all users take in a zone.
+func (r *Registry) UserPinBytes(zone string) int64 {
+	var inZone []Rule
+	for _, pin := range r.UserPins() {
+		if pin.Zones.Contains(zone) {
+			inZone = append(inZone, pin.Rule)
+		}
+	}
+	return reservedBytes(inZone)
+}
+
 // ReleasePins removes users' pins, and writes the change to disk here and on the neighbors.
 func (r *Registry) ReleasePins(ctx context.Context, pins []Rule) {
 	if len(pins) == 0 {

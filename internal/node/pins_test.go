@@ -199,20 +199,35 @@ func TestPinsThatNoLongerFitSpareDataInUse(t *testing.T) {
 func TestDrainOfPinsThatNoLongerFitLeavesRoomForJobs(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
-	o := newOrigin(t, shards(200, 128<<10))
-	nodes := startCluster(t, o.URL(), 2, withSmallCache)
-	n := nodes[0]
-	n.warmUp(t, pinOf("s3://data/d/"), warm.PhaseCached)
-	ctx, cancel := context.WithCancel(t.Context())
-	var drain sync.WaitGroup
-	defer drain.Wait()
-	defer cancel()
-	drain.Go(func() { _ = nodes[1].Drain(ctx, func(*controlpb.DrainReply) error { return nil }) })
-	percent := func() int64 { return 100 * n.bytesOnDisk(t, below("d/")) / n.disks.Dirs()[0].Warmable().Bytes }
-	until(t, "the pin has about two thirds of the cache", func() bool { return percent() > 62 })
-	time.Sleep(time.Second) // the drain keeps offering the rest
-	if got := percent(); got > 80 {
-		t.Errorf("the pin takes %d%% of the cache", got)
+	for _, owner := range []string{"administrator", "user"} {
+		t.Run(owner, func(t *testing.T) {
+			t.Parallel()
+			o := newOrigin(t, shards(200, 128<<10))
+			nodes := startCluster(t, o.URL(), 2, withSmallCache)
+			n := nodes[0]
+			n.warmUp(t, pinOf("s3://data/d/"), warm.PhaseCached)
+			if registry := n.policy.Registry; owner == "user" {
+				first := registry.Pins()[0]
+				pin := dataset.NewUserPin(owner, "", first.Dataset, first.Until)
+				pin.Bytes = first.Bytes
+				pin.LimitBytes = 2 * first.Bytes
+				if err := registry.Reserve(t.Context(), pin, time.Hour); err != nil {
+					t.Fatal(err)
+				}
+				registry.Unpin(t.Context(), []evict.Dataset{first.Dataset}, "", first.Zones)
+			}
+			ctx, cancel := context.WithCancel(t.Context())
+			var drain sync.WaitGroup
+			defer drain.Wait()
+			defer cancel()
+			drain.Go(func() { _ = nodes[1].Drain(ctx, func(*controlpb.DrainReply) error { return nil }) })
+			percent := func() int64 { return 100 * n.bytesOnDisk(t, below("d/")) / n.disks.Dirs()[0].Warmable().Bytes }
+			until(t, "the pin has about two thirds of the cache", func() bool { return percent() > 62 })
+			time.Sleep(time.Second) // the drain keeps offering the rest
+			if got := percent(); got > 80 {
+				t.Errorf("the pin takes %d%% of the cache", got)
+			}
+		})
 	}
 }
 

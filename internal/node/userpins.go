@@ -104,6 +104,9 @@ func (n *Node) reloadUserPins(ctx context.Context) {
 }
 
 func (n *Node) reloadPinsOf(ctx context.Context, m *mount.Mount) {
+	if !n.restorer.UserPinsFit() { // they would take the space of running jobs
+		return
+	}
 	n.warm.ReloadPins(ctx, actingTenant(m, nil), m.Dataset(), func(part evict.Dataset) ([]byte, error) {
 		if current, _ := n.mounts.Containing(ctx, m.Dir, nil); current != m {
 			return nil, errors.New("the mount has ended")

@@ -36,8 +36,8 @@ func (h *heldBytes) add(d *disk.Dir, n int64) int64 {
 	return h.byDir[d]
 }
 
-func (p *pass) holdsPartialShare(d *disk.Dir) bool {
-	return float64(p.held.add(d, 0)) >= maxPartialShare*float64(p.emptyRoom(d).Free.Bytes)
+func (r *Restorer) holdsPartialShare(d *disk.Dir) bool {
+	return float64(r.held.add(d, 0)) >= maxPartialShare*float64(r.emptyRoom(d).Free.Bytes)
 }
 
 // A moveState is what mayAccept has last found out about the zone.
@@ -45,34 +45,60 @@ type moveState struct {
 	mu      sync.Mutex
 	table   *ring.Table
 	expires time.Time
-	partial *pass // measured, but not run; nil if the pins fit
+
+	adminExceeds bool // the administrator's pins alone do not fit
+	usersExceed  bool // the users' pins do not fit beside those
+	measured     bool // Restorer.held has been set since
+}
+
+// UserPinsFit reports whether this member's zone can store the pins of all users beside the administrator's.
+func (r *Restorer) UserPinsFit() bool {
+	pinned, capacity := r.zoneBytes()
+	policy := r.Cache.Policy
+	return pinned+policy.Registry.UserPinBytes(policy.Layout.Zone) <= capacity
 }
 
 // mayAccept reports whether this member should store a chunk that another member hands over. If the zone's pins no
-// longer fit, as when too many nodes drain, it refuses their data beyond the share to which it would reload them. It
-// accepts the data of snapshots, because the origin may no longer have it.
+// longer fit, as when too many nodes drain, it refuses their data beyond the share to which it would reload them.
 func (r *Restorer) mayAccept(ctx context.Context, obj chunk.Object, index uint32) bool {
-	r.moves.mu.Lock()
-	defer r.moves.mu.Unlock()
-	if table := r.Cache.Policy.Layout.Table(); table != r.moves.table || time.Now().After(r.moves.expires) {
-		start := time.Now()
-		r.moves.partial = nil
-		if pinned, capacity := r.zoneBytes(); pinned > capacity {
-			r.moves.partial = r.newPass(r.Manifests.cfg.Pins())
-			r.moves.partial.measure(ctx)
-		}
-		r.moves.table = table
-		r.moves.expires = time.Now().Add(max(restoreInterval, restorePause*time.Since(start)))
+	m := &r.moves
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	start := time.Now()
+	if table := r.Cache.Policy.Layout.Table(); table != m.table || start.After(m.expires) {
+		pinned, capacity := r.zoneBytes()
+		m.adminExceeds = pinned > capacity
+		m.usersExceed = !r.UserPinsFit()
+		m.measured = false
+		m.table = table
+		m.expires = start.Add(restoreInterval)
 	}
-	p := r.moves.partial
-	covers := func(pin dataset.Pin) bool { return pin.Dataset.Covers(obj) }
-	if p == nil || !slices.ContainsFunc(p.pins, covers) || r.Cache.Policy.Registry.InSnapshot(obj) {
+	if !r.isInExcess(obj) {
 		return true
 	}
+	if !m.measured {
+		r.held.set(r.Cache.PinnedBytes(ctx))
+		m.measured = true
+		m.expires = time.Now().Add(max(restoreInterval, restorePause*time.Since(start)))
+	}
 	d := r.Cache.Disks.DirFor(obj.ID())
-	if p.holdsPartialShare(d) {
+	if r.holdsPartialShare(d) {
 		return false
 	}
-	r.held.add(d, p.footprint(obj, []uint32{index}).Bytes)
+	r.held.add(d, r.footprint(obj, []uint32{index}).Bytes)
 	return true
+}
+
+// isInExcess reports whether obj belongs to pins that no longer fit. The data of snapshots never does, because the
+// origin may no longer have it. The caller holds r.moves.mu.
+func (r *Restorer) isInExcess(obj chunk.Object) bool {
+	policy := r.Cache.Policy
+	covers := func(pin dataset.Pin) bool { return pin.Dataset.Covers(obj) && pin.Zones.Contains(policy.Layout.Zone) }
+	switch {
+	case !r.moves.usersExceed || policy.Registry.InSnapshot(obj):
+		return false
+	case slices.ContainsFunc(r.Manifests.cfg.Pins(), covers):
+		return r.moves.adminExceeds
+	}
+	return slices.ContainsFunc(policy.Registry.UserPins(), covers)
 }

@@ -204,17 +204,17 @@ func liveCapacity(table *ring.Table, members []member.Member) (bytes int64, owne
 }
 
 // emptyRoom returns the room that d would have without any data.
-func (p *pass) emptyRoom(d *disk.Dir) dataset.Room {
+func (r *Restorer) emptyRoom(d *disk.Dir) dataset.Room {
 	if d == nil {
-		return dataset.MemoryRoom(p.Cache.MemoryBytes, p.Cache.Policy.Layout.BlockBytes)
+		return dataset.MemoryRoom(r.Cache.MemoryBytes, r.Cache.Policy.Layout.BlockBytes)
 	}
 	return dataset.Room{Free: d.Warmable(), Allocation: d.Allocation()}
 }
 
 // footprint returns the space that some chunks of obj take in their directory.
-func (p *pass) footprint(obj chunk.Object, chunks []uint32) disk.Amount {
-	layout := p.Cache.Policy.Layout
-	return p.emptyRoom(p.Cache.Disks.DirFor(obj.ID())).Footprint(layout.Geometry, obj, layout.SizeOf(obj, chunks...))
+func (r *Restorer) footprint(obj chunk.Object, chunks []uint32) disk.Amount {
+	layout := r.Cache.Policy.Layout
+	return r.emptyRoom(r.Cache.Disks.DirFor(obj.ID())).Footprint(layout.Geometry, obj, layout.SizeOf(obj, chunks...))
 }
 
 // measure finds the space that all pinned data of this member takes in each directory, and the part that is cached.
