@@ -28,6 +28,22 @@ const (
 	costRuns = 5
 )
 
+// intendedLookups holds the metadata requests that a task adds on purpose, by the commit of the base. The changelog
+// must explain each entry.
+var intendedLookups = map[string]map[string]float64{
+	"60d1ba62": {"shards": 4}, // the second mount lists the directories again, where that base used old listings
+}
+
+// allowance returns the entry of intendedLookups for a combination. The path of the base contains its commit.
+func allowance(c combination) float64 {
+	for commit, byTask := range intendedLookups {
+		if strings.Contains(*base, commit) {
+			return byTask[c[task]]
+		}
+	}
+	return 0
+}
+
 func TestMain(m *testing.M) {
 	faulty.Main()
 	os.Exit(m.Run())
@@ -86,9 +102,9 @@ func check(t *testing.T, c combination, want string) {
 		if now.err != nil {
 			t.Fatal("REGRESSION: the base passes")
 		}
-		tooManyRequests := float64(len(now.cost)) > maxCostRatio*float64(len(before.cost))
+		tooManyRequests := float64(len(now.cost))-allowance(c) > maxCostRatio*float64(len(before.cost))
 		tooManyBytes := float64(now.cost.Bytes()) > maxCostRatio*float64(before.cost.Bytes())
-		tooManyLookups := lookups(now.cost) > maxCostRatio*lookups(before.cost)
+		tooManyLookups := lookups(now.cost)-allowance(c) > maxCostRatio*lookups(before.cost)
 		if !tooManyRequests && !tooManyLookups && !tooManyBytes {
 			return
 		}
