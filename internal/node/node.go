@@ -45,7 +45,7 @@ import (
 )
 
 // Version is the program version, set at link time.
-var Version = "0.7.0"
+var Version = "0.8.0"
 
 // A Node is one member of a cluster.
 type Node struct {

@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Literal, TypeVar, Union, overload
 
 __all__ = ["prefetch", "plan", "ahead", "plans", "expand"]
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 # Must match the daemon's plan ioctl: _IOW('S', 0x50, char[8191]).
 _PLAN_BYTES = 8191
