@@ -33,6 +33,7 @@ func TestTeamManagesItsOwnData(t *testing.T) {
 		s.bob.run(1, "has no mount of", "shardwell "+command)
 	}
 	s.bob.run(0, "no matching pins", "shardwell warm s3://data/ --pin=0")
+	s.alice.run(2, "is a pattern", "shardwell warm 's3://data/ali*' --pin=0")
 	s.bob.run(1, "only root", "shardwell warm s3://data/ --pin=0 --owner 61001")
 	if out := s.bob.run(0, "Nothing is cached", "shardwell du --json >du.json; shardwell du; cat du.json"); strings.Contains(out, "alice") || strings.Contains(out, "61001") {
 		t.Errorf("Bob sees Alice's data:\n%s", out)

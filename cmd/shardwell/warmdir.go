@@ -18,6 +18,7 @@ import (
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
+	"github.com/shardwell/shardwell/internal/dataset/warm/pattern"
 )
 
 // isLocalDir reports whether an argument of the warm command is a directory rather than a URI. It fails if ctx ends or
@@ -100,7 +101,7 @@ func (w dirWarmer) Warm(
 }
 
 // releaseByName implements --pin=0 for the pins of a user, which may have outlasted the access to their data.
-func (o *warmOptions) releaseByName(cmd *cobra.Command, s streams, client *control.Client, uris []string) error {
+func (o *warmOptions) releaseByName(cmd *cobra.Command, s streams, client *control.Client, args []string) error {
 	if !o.unpin {
 		return usagef("--owner applies only to --pin=0")
 	}
@@ -110,6 +111,18 @@ func (o *warmOptions) releaseByName(cmd *cobra.Command, s streams, client *contr
 	owner, err := tenantNamed(o.owner)
 	if err != nil {
 		return err
+	}
+	var uris []string
+	for _, arg := range args {
+		src, err := pattern.ParseSource(arg)
+		if err != nil {
+			return usagef("%v", err)
+		}
+		uri, isLiteral := src.Literal()
+		if !isLiteral {
+			return usagef("%q is a pattern: to release a user's pins, name their directories or one above them", arg)
+		}
+		uris = append(uris, uri)
 	}
 	status, err := client.ReleasePins(cmd.Context(), owner, uris)
 	switch {
