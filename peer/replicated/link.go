@@ -7,8 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/grpc"
-
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/peer/replicated/replicatedpb"
 	"github.com/shardwell/shardwell/peer/rpc"
@@ -87,20 +85,6 @@ func (m *Map[K, V]) Flush(ctx context.Context, timeout time.Duration) {
 	}
 }
 
-// CatchUp merges the maps of a few other members into this one, and skips those that fail. Call it before a step that
-// a missing entry would make harmful: a node that has just started receives no updates until its neighbors notice it.
-// The whole map must fit in one message.
-func (m *Map[K, V]) CatchUp(ctx context.Context) {
-	pull := func(conn grpc.ClientConnInterface) (*replicatedpb.Entries, error) {
-		req := &replicatedpb.PullRequest{Map: m.cfg.Name}
-		return replicatedpb.NewMapsClient(conn).Pull(ctx, req, rpc.Timeout(pushTimeout))
-	}
-	responses, _ := rpc.Gather(m.overlay.endpoint, m.overlay.sources(), pull)
-	for id, entries := range responses {
-		_ = m.receive(&replicatedpb.PushRequest{From: id, Entries: entries}) // a malformed map counts as a failure
-	}
-}
-
 // updateLinks matches the links to the current neighbors. The caller holds m.mu.
 func (m *Map[K, V]) updateLinks() {
 	neighbors := m.overlay.neighbors()
@@ -109,6 +93,11 @@ func (m *Map[K, V]) updateLinks() {
 		if m.links[id] == nil {
 			m.links[id] = &link[K]{pending: m.keys()}
 		}
+	}
+	if len(neighbors) > 0 && m.linkedAt.IsZero() {
+		m.linkedAt = time.Now()
+		m.solitary = false
+		m.unsaved.Store(true)
 	}
 }
 

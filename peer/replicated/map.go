@@ -90,6 +90,10 @@ type Map[K comparable, V any] struct {
 	used      int                 // sum of the entries' weights
 	links     map[string]*link[K] // by neighbor
 	delivered chan struct{}       // closed and replaced when a send ends
+
+	created  time.Time
+	linkedAt time.Time // when this process first had a neighbor, or zero
+	solitary bool      // neither this process nor an earlier one has had a neighbor
 }
 
 // NewMap returns a map with the entries in cfg.State, if any, and registers it with the overlay.
@@ -98,6 +102,7 @@ func NewMap[K comparable, V any](overlay *Overlay, cfg Config[K, V]) *Map[K, V] 
 		cfg: cfg, overlay: overlay,
 		entries: make(map[K]Entry[K, V]), links: make(map[string]*link[K]),
 		wake: make(chan struct{}, 1), delivered: make(chan struct{}), savedAt: time.Now(),
+		created: time.Now(), solitary: true,
 	}
 	if cfg.State != nil {
 		if err := m.load(); err != nil {

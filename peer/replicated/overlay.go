@@ -81,23 +81,6 @@ func (s server) Pull(_ context.Context, req *replicatedpb.PullRequest) (*replica
 	return r.encoded(), nil
 }
 
-// sources returns the members from which a map catches up: the neighbors, and the member that has run longest. After a
-// cluster has grown, all neighbors can be as new as this node.
-func (o *Overlay) sources() []string {
-	ids := slices.Clone(o.neighbors())
-	var oldest *ring.Member
-	for _, m := range o.table().Members() {
-		isCandidate := m.ID != o.endpoint.Self() && m.State == ring.Alive
-		if isCandidate && (oldest == nil || m.Started < oldest.Started) {
-			oldest = &m
-		}
-	}
-	if oldest != nil && !slices.Contains(ids, oldest.ID) {
-		ids = append(ids, oldest.ID)
-	}
-	return ids
-}
-
 func (o *Overlay) neighbors() []string {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -3,6 +3,7 @@ package replicated
 import (
 	"errors"
 	"fmt"
+	"io/fs"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -249,6 +250,65 @@ func TestLongEntriesAndTheirTombstonesCountByLength(t *testing.T) {
 					t.Fatalf("a set holds %d bytes of keys after key %d", bytes, i)
 				}
 			}
+		}
+	})
+}
+
+type memoryState map[string][]byte
+
+func (s memoryState) ReadState(name string, _ int64) ([]byte, error) {
+	if s[name] == nil {
+		return nil, fs.ErrNotExist
+	}
+	return s[name], nil
+}
+
+func (s memoryState) WriteState(name string, data []byte) error {
+	s[name] = data
+	return nil
+}
+
+// A restarted node catches up although it is alone at first, and although the others can only push. A node that was
+// never in a cluster does not wait for one.
+func TestCatchUpAfterRestart(t *testing.T) {
+	for _, size := range []int{1, 2} {
+		synctest.Test(t, func(t *testing.T) {
+			c := rpctest.New(size)
+			defer c.Close()
+			cfg := Config[int, int]{Name: "test", Codec: testCodec, MaxEntries: testLimit, State: memoryState{}}
+			first := NewMap(NewOverlay(c.Nodes[0].Endpoint, c.History.Current), cfg)
+			c.Nodes[0].Go(first.Run)
+			set(t, first, testEntry{Key: 1, TTL: time.Hour})
+			time.Sleep(time.Second)
+			c.Nodes[0].Stop()
+
+			members := c.Members()
+			c.SetMembers(members[:1])
+			n := c.Start("n0")
+			restarted := NewMap(NewOverlay(n.Endpoint, c.History.Current), cfg)
+			start := time.Now()
+			if size == 2 {
+				time.AfterFunc(2*time.Second, func() { c.SetMembers(members) })
+				time.AfterFunc(4*time.Second, func() { set(t, startMap(c, c.Nodes[1]), testEntry{Key: 2, TTL: time.Hour}) })
+			}
+			restarted.CatchUp(t.Context())
+			if size == 1 && time.Since(start) > 0 {
+				t.Errorf("a single node waited for %v", time.Since(start))
+			}
+			if size == 2 && !restarted.Get(2).Live(time.Now()) {
+				t.Error("the node lacks an entry of its cluster")
+			}
+		})
+	}
+}
+
+func TestCatchUpHardlyWaitsForFrozenNeighbor(t *testing.T) {
+	withMaps(t, 3, func(t *testing.T, c *rpctest.Cluster, all []*testMap) {
+		c.Nodes[2].Frozen.Store(true)
+		start := time.Now()
+		all[0].CatchUp(t.Context())
+		if took := time.Since(start); took > pullTimeout {
+			t.Errorf("it took %v", took)
 		}
 	})
 }

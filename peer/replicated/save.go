@@ -32,7 +32,11 @@ func (m *Map[K, V]) Save() {
 		return
 	}
 	m.savedAt = time.Now()
-	data, err := proto.Marshal(m.encoded())
+	saved := m.encoded()
+	m.mu.Lock()
+	saved.Solitary = m.solitary
+	m.mu.Unlock()
+	data, err := proto.Marshal(saved)
 	if err == nil {
 		err = m.cfg.State.WriteState(m.cfg.Name, data)
 	}
@@ -66,6 +70,7 @@ func (m *Map[K, V]) load() error {
 			m.store(e)
 		}
 	}
+	m.solitary = saved.GetSolitary()
 	m.unsaved.Store(false)
 	return nil
 }
