@@ -15,45 +15,42 @@ import (
 
 const (
 	// rejoinTime exceeds the time in which a cluster finds a restarted seed, and the seed's ring includes the members.
-	rejoinTime     = 5 * time.Second
-	rejoinInterval = 50 * time.Millisecond
+	rejoinTime = 5 * time.Second
 	// pullTimeout is the longest delay that an unresponsive member adds to the catch-up of an established node.
 	pullTimeout = 500 * time.Millisecond
-	// firstPushTime exceeds the time in which a neighbor's ring includes a new member, and the neighbor sends its map.
-	firstPushTime = 3 * time.Second
+	// firstPushTime bounds the wait for a neighbor's first update. One that has missed the restart may have no news.
+	firstPushTime = 10 * time.Second
+
+	catchUpInterval = 50 * time.Millisecond
 )
 
 // CatchUp merges the maps of a few other members into this one. Call it before a step that a missing entry would make
-// harmful: a node that has just started receives no updates until its neighbors notice it. If a member does not supply
-// its map, such a node waits for those updates instead. The whole map must fit in one message.
+// harmful: a node that has just started receives no updates until its neighbors notice it. If no member supplies its
+// map, such a node waits for those updates instead. The whole map must fit in one message.
 func (m *Map[K, V]) CatchUp(ctx context.Context) {
-	linkedAt := m.awaitNeighbors(ctx)
+	m.waitWhile(ctx, func() bool { // a node that was in a cluster has restarted, and is still alone
+		return m.linkedAt.IsZero() && !m.solitary && time.Since(m.created) < rejoinTime
+	})
 	pull := func(conn grpc.ClientConnInterface) (*replicatedpb.Entries, error) {
 		req := &replicatedpb.PullRequest{Map: m.cfg.Name}
 		return replicatedpb.NewMapsClient(conn).Pull(ctx, req, rpc.Timeout(pullTimeout), rpc.AckTimeout(pullTimeout))
 	}
-	responses, failures := rpc.Gather(m.overlay.endpoint, m.overlay.sources(), pull)
+	responses, _ := rpc.Gather(m.overlay.endpoint, m.overlay.sources(), pull)
 	for id, entries := range responses {
-		if err := m.receive(&replicatedpb.PushRequest{From: id, Entries: entries}); err != nil {
-			failures[id] = err
-		}
+		_ = m.receive(&replicatedpb.PushRequest{From: id, Entries: entries}) // a malformed map counts as no answer
 	}
-	if len(failures) > 0 {
-		_ = backoff.Sleep(ctx, time.Until(linkedAt.Add(firstPushTime))) // the caller notices the end of ctx
-	}
+	m.waitWhile(ctx, func() bool { return !m.hasReceived && time.Since(m.linkedAt) < firstPushTime })
 }
 
-// awaitNeighbors returns the time at which this process first had a neighbor, or zero. If the node has just restarted
-// and was in a cluster before, it first waits for that cluster.
-func (m *Map[K, V]) awaitNeighbors(ctx context.Context) time.Time {
+// waitWhile returns once isPending is false or ctx is done. It holds m.mu while it calls isPending.
+func (m *Map[K, V]) waitWhile(ctx context.Context, isPending func() bool) {
 	for {
 		m.mu.Lock()
 		m.updateLinks()
-		linkedAt := m.linkedAt
-		isExpected := linkedAt.IsZero() && !m.solitary && time.Since(m.created) < rejoinTime
+		pending := isPending()
 		m.mu.Unlock()
-		if !isExpected || backoff.Sleep(ctx, rejoinInterval) != nil {
-			return linkedAt
+		if !pending || backoff.Sleep(ctx, catchUpInterval) != nil {
+			return
 		}
 	}
 }

@@ -178,6 +178,7 @@ func (m *Map[K, V]) receive(req *replicatedpb.PushRequest) error {
 func (m *Map[K, V]) merge(u update[K, V]) (changed []Entry[K, V]) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	m.hasReceived = true
 	reply := make(map[K]struct{}) // discarded unless the sender is a neighbor in the local view
 	if l := m.links[u.From]; l != nil {
 		if u.Resync {

@@ -91,9 +91,11 @@ type Map[K comparable, V any] struct {
 	links     map[string]*link[K] // by neighbor
 	delivered chan struct{}       // closed and replaced when a send ends
 
-	created  time.Time
-	linkedAt time.Time // when this process first had a neighbor, or zero
-	solitary bool      // neither this process nor an earlier one has had a neighbor
+	// For CatchUp, and also guarded by mu.
+	created     time.Time
+	linkedAt    time.Time // when this process first had a neighbor, or zero
+	solitary    bool      // neither this process nor an earlier one has had a neighbor
+	hasReceived bool      // another member has sent entries to this process
 }
 
 // NewMap returns a map with the entries in cfg.State, if any, and registers it with the overlay.

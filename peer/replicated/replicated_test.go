@@ -289,7 +289,7 @@ func TestCatchUpAfterRestart(t *testing.T) {
 			start := time.Now()
 			if size == 2 {
 				time.AfterFunc(2*time.Second, func() { c.SetMembers(members) })
-				time.AfterFunc(4*time.Second, func() { set(t, startMap(c, c.Nodes[1]), testEntry{Key: 2, TTL: time.Hour}) })
+				time.AfterFunc(8*time.Second, func() { set(t, startMap(c, c.Nodes[1]), testEntry{Key: 2, TTL: time.Hour}) })
 			}
 			restarted.CatchUp(t.Context())
 			if size == 1 && time.Since(start) > 0 {
