@@ -18,8 +18,9 @@ const (
 	rejoinTime = 5 * time.Second
 	// pullTimeout is the longest delay that an unresponsive member adds to the catch-up of an established node.
 	pullTimeout = 500 * time.Millisecond
-	// firstPushTime bounds the wait for a neighbor's first update. One that has missed the restart may have no news.
-	firstPushTime = 10 * time.Second
+	// firstPushTime bounds the wait for a neighbor's first update, because one that has missed the restart may have no
+	// news. It exceeds the time for which the others avoid a member that keeps restarting.
+	firstPushTime = 15 * time.Second
 
 	catchUpInterval = 50 * time.Millisecond
 )
