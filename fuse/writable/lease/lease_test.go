@@ -167,6 +167,8 @@ func TestRandomHoldsNeverConflict(t *testing.T) {
 			}
 			all.Wait()
 			time.Sleep(lease.Lifetime / 4)
+			b.mu.Lock()
+			defer b.mu.Unlock()
 			for i, m := range mounts {
 				if m.saved.Load() != 0 || b.content != "" {
 					t.Errorf("seed %d: mount %d remembers %d keys, and the bucket has %q", seed, i, m.saved.Load(), b.content)
@@ -247,6 +249,8 @@ func TestManyReadersAllSucceed(t *testing.T) {
 				})
 			}
 			all.Wait()
+			b.mu.Lock()
+			defer b.mu.Unlock()
 			t.Logf("%d readers took %v and %d requests", readers, time.Since(start), b.requests)
 		})
 	}
