@@ -1051,7 +1051,7 @@ spec:
         app.kubernetes.io/instance: shardwell
         app.kubernetes.io/component: controller
       annotations:
-        checksum/config: 538628a0e47be4ac8f839375359e6a68ba25114a1153f5f05e91bc01e67bffe6
+        checksum/config: 1f015b5aa0e6dbf980b9c140d8001682b9e173ed3e02d8e1ee1ea70538fca49b
     spec:
       serviceAccountName: shardwell-controller
       enableServiceLinks: false
@@ -1132,7 +1132,7 @@ spec:
         app.kubernetes.io/instance: shardwell
         app.kubernetes.io/component: volumes
       annotations:
-        checksum/config: 538628a0e47be4ac8f839375359e6a68ba25114a1153f5f05e91bc01e67bffe6
+        checksum/config: 1f015b5aa0e6dbf980b9c140d8001682b9e173ed3e02d8e1ee1ea70538fca49b
     spec:
       serviceAccountName: shardwell-volumes
       enableServiceLinks: false
