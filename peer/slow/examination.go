@@ -175,7 +175,8 @@ func (e *examination) judgeReports(ctx context.Context, suspect *watch, others [
 	req := e.late.Load().req
 	holdsUpStripe := e.d.cfg.Cluster.IsStriped(req) &&
 		e.d.cfg.Table.endedRecently(tableKey{member: e.suspect.ID, scope: ScopeOf(req)})
-	if capacity < suspectFactor*suspect.received() && !holdsUpStripe {
+	isLinkFull := func() bool { return capacity < suspectFactor*suspect.received() && !holdsUpStripe }
+	if isLinkFull() {
 		e.undecided = true
 		return nil
 	}
@@ -183,6 +184,10 @@ func (e *examination) judgeReports(ctx context.Context, suspect *watch, others [
 		return nil
 	}
 	if suspect.last.OriginResponses == 0 { // the slow downloads have ended
+		return nil
+	}
+	if isLinkFull() { // the downloads were only starting in the first round
+		e.undecided = true
 		return nil
 	}
 	return e.judgeDownloads(ctx, suspect, fastDownloader, capacity)

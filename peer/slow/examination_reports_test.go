@@ -26,6 +26,7 @@ type modelMember struct {
 	link, disk   int64
 	download     int64         // 0 if none is running
 	downloadTime time.Duration // 0 if the download does not end
+	laterBlocks  int64         // that are downloaded in addition after two rounds
 	start        time.Time
 }
 
@@ -37,7 +38,11 @@ func (m modelMember) OriginProgress() (bytes, responses int64, recentRate float6
 	if m.download > 0 && time.Since(m.start) < cmp.Or(m.downloadTime, time.Hour) {
 		responses = 1
 	}
-	return m.blocksAt(m.download) * modelGeometry.BlockBytes, responses, healthyRate
+	blocks := m.blocksAt(m.download)
+	if time.Since(m.start) > 2*roundTime {
+		blocks += m.laterBlocks
+	}
+	return blocks * modelGeometry.BlockBytes, responses, healthyRate
 }
 
 func (m modelMember) DiskProgress() (opens, reads, writes meter.Reading) {
@@ -192,6 +197,7 @@ func TestJudgeReports(t *testing.T) {
 		"the download ends":      {suspect: modelMember{download: 1, downloadTime: 2 * roundTime}, want: "passed"},
 		"slow network":           {suspect: modelMember{download: 1}, reference: slowLink, want: "passed"},
 		"full link":              {suspect: modelMember{download: 40}, reference: narrowLink, want: "undecided"},
+		"the link fills up":      {suspect: modelMember{download: 1, laterBlocks: 35}, reference: narrowLink, want: "undecided"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			tr := newTrial(t, c.suspect, c.reference)
