@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 )
 
 // Alice pins her data, loses a part of it with a node's cache, and finally her access. Bob shares the nodes with her.
@@ -76,4 +77,25 @@ func TestTeamManagesItsOwnData(t *testing.T) {
 	if out := root("warm", "s3://data/alice/train/*", "--evict"); !strings.Contains(out, "MiB of it from the tenants' copy") {
 		t.Errorf("%d files were not evicted:\n%s", len(objects), out)
 	}
+}
+
+// A new mount does not reload a pin that has outgrown the cache, and the log says why.
+func TestTeamPinThatNoLongerFitsIsNotReloaded(t *testing.T) {
+	s := startSharedNodes(t)
+	put(t, s.Cluster, "alice/train/", 10, 30<<20)
+	const mount = "mkdir -p data; shardwell mount s3://data/alice data; "
+	s.alice.run(0, "pinned until", mount+"shardwell warm data/train --pin; shardwell umount data")
+	n := s.Nodes[0]
+	must(t, s.Nodes[1].Stop())
+	must(t, n.Stop())
+	must(t, os.RemoveAll(filepath.Join(n.CacheDir, "objects")))
+	n.CacheSize = "256Mi"
+	must(t, n.Launch())
+	s.Origin.Reset()
+	s.alice.run(0, "mounted", "for try in $(seq 30); do shardwell du && break; sleep 0.5; done; "+mount)
+	eventually(t, 30*time.Second, "the reason", func() (bool, string) {
+		log := n.Proc.Output()
+		return strings.Contains(log, "the pins of all users no longer fit"), log
+	})
+	wantOrigin(t, s.Origin, 0, "a new mount")
 }

@@ -15,12 +15,15 @@ package dataset
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"log/slog"
 	"path"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/cache/evict"
@@ -120,12 +123,15 @@ func (r *Registry) Run(ctx context.Context) {
 }
 
 // CatchUp fetches the rules that have not reached this node yet. Call it before removing pins or data.
-func (r *Registry) CatchUp(ctx context.Context) {
-	var group sync.WaitGroup
-	group.Go(func() { r.admin.CatchUp(ctx) })
-	group.Go(func() { r.tenants.CatchUp(ctx) })
-	group.Wait()
+func (r *Registry) CatchUp(ctx context.Context) error {
+	var group errgroup.Group
+	group.Go(func() error { return r.admin.CatchUp(ctx) })
+	group.Go(func() error { return r.tenants.CatchUp(ctx) })
+	if err := group.Wait(); err != nil {
+		return fmt.Errorf("ask for the cluster's pins: %w", err)
+	}
 	r.update(nil) // a concurrent delivery may have stored a rule without having rebuilt the view yet
+	return nil
 }
 
 // update rebuilds the view after the tables have changed. received holds the entries from another member, if any. If

@@ -49,8 +49,8 @@ func (n *Node) ApplyToDir(
 // ReleasePins implements [control.DirWarmer].
 func (n *Node) ReleasePins(ctx context.Context, owner string, uris []string) (status *warm.Status, err error) {
 	err = n.doJoined(ctx, func(ctx context.Context) error {
-		status = n.warm.ReleasePins(ctx, owner, uris)
-		return nil
+		status, err = n.warm.ReleasePins(ctx, owner, uris)
+		return err
 	})
 	return status, err
 }
@@ -104,12 +104,12 @@ func (n *Node) reloadUserPins(ctx context.Context) {
 }
 
 func (n *Node) reloadPinsOf(ctx context.Context, m *mount.Mount) {
-	if !n.restorer.UserPinsFit() { // they would take the space of running jobs
-		return
-	}
 	n.warm.ReloadPins(ctx, actingTenant(m, nil), m.Dataset(), func(part evict.Dataset) ([]byte, error) {
 		if current, _ := n.mounts.Containing(ctx, m.Dir, nil); current != m {
 			return nil, errors.New("the mount has ended")
+		}
+		if !n.restorer.UserPinsFit() { // they would take the space of running jobs
+			return nil, errors.New("the pins of all users no longer fit in the zone's cache")
 		}
 		return accessTo(m, pathOf(m, part))
 	})

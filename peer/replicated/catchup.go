@@ -2,6 +2,7 @@ package replicated
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -25,10 +26,14 @@ const (
 	catchUpInterval = 50 * time.Millisecond
 )
 
+// ErrBehind reports that a map may lack entries, because no other member has been in touch since this node started.
+var ErrBehind = errors.New("no other node has answered since this one started")
+
 // CatchUp merges the maps of a few other members into this one. Call it before a step that a missing entry would make
 // harmful: a node that has just started receives no updates until its neighbors notice it. If no member supplies its
-// map, such a node waits for those updates instead. The whole map must fit in one message.
-func (m *Map[K, V]) CatchUp(ctx context.Context) {
+// map, such a node waits for those updates instead, and fails with [ErrBehind] if all its neighbors stay silent. A node
+// without neighbors is a cluster of its own. The whole map must fit in one message.
+func (m *Map[K, V]) CatchUp(ctx context.Context) error {
 	m.waitWhile(ctx, func() bool { // a node that was in a cluster has restarted, and is still alone
 		return m.linkedAt.IsZero() && !m.solitary && time.Since(m.created) < rejoinTime
 	})
@@ -41,6 +46,23 @@ func (m *Map[K, V]) CatchUp(ctx context.Context) {
 		_ = m.receive(&replicatedpb.PushRequest{From: id, Entries: entries}) // a malformed map counts as no answer
 	}
 	m.waitWhile(ctx, func() bool { return !m.hasReceived && time.Since(m.linkedAt) < firstPushTime })
+	if m.isCutOff() {
+		return ErrBehind
+	}
+	return ctx.Err()
+}
+
+// isCutOff reports whether this node has neighbors, but has never heard from one. A neighbor that acknowledges an
+// update replies only if it has news.
+func (m *Map[K, V]) isCutOff() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, l := range m.links {
+		if l.synced {
+			return false
+		}
+	}
+	return !m.hasReceived && len(m.links) > 0
 }
 
 // waitWhile returns once isPending is false or ctx is done. It holds m.mu while it calls isPending.

@@ -268,6 +268,28 @@ func (s memoryState) WriteState(name string, data []byte) error {
 	return nil
 }
 
+func catchUp(t *testing.T, m *testMap) {
+	t.Helper()
+	if err := m.CatchUp(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestCatchUpFailsUntilANeighborAnswers(t *testing.T) {
+	withMaps(t, 3, func(t *testing.T, c *rpctest.Cluster, _ []*testMap) {
+		c.Nodes[0].Stop()
+		c.Nodes[1].Frozen.Store(true)
+		c.Nodes[2].Frozen.Store(true)
+		restarted := startMap(c, c.Start("n0"))
+		if err := restarted.CatchUp(t.Context()); !errors.Is(err, ErrBehind) {
+			t.Errorf("got %v, want %v", err, ErrBehind)
+		}
+		c.Nodes[2].Frozen.Store(false)
+		time.Sleep(time.Minute)
+		catchUp(t, restarted)
+	})
+}
+
 // A restarted node catches up although it is alone at first, and although the others can only push. A node that was
 // never in a cluster does not wait for one.
 func TestCatchUpAfterRestart(t *testing.T) {
@@ -291,7 +313,7 @@ func TestCatchUpAfterRestart(t *testing.T) {
 				time.AfterFunc(2*time.Second, func() { c.SetMembers(members) })
 				time.AfterFunc(8*time.Second, func() { set(t, startMap(c, c.Nodes[1]), testEntry{Key: 2, TTL: time.Hour}) })
 			}
-			restarted.CatchUp(t.Context())
+			catchUp(t, restarted)
 			if size == 1 && time.Since(start) > 0 {
 				t.Errorf("a single node waited for %v", time.Since(start))
 			}
@@ -306,7 +328,7 @@ func TestCatchUpHardlyWaitsForFrozenNeighbor(t *testing.T) {
 	withMaps(t, 3, func(t *testing.T, c *rpctest.Cluster, all []*testMap) {
 		c.Nodes[2].Frozen.Store(true)
 		start := time.Now()
-		all[0].CatchUp(t.Context())
+		catchUp(t, all[0])
 		if took := time.Since(start); took > pullTimeout {
 			t.Errorf("it took %v", took)
 		}
@@ -332,7 +354,7 @@ func TestCatchUpAfterGrowth(t *testing.T) {
 		}
 		c.History.Push(table)
 		for i, m := range newcomers {
-			m.CatchUp(t.Context())
+			catchUp(t, m)
 			if got := m.Get(1); got.Value != 7 || !got.Live(time.Now()) {
 				t.Errorf("newcomer %d has %+v", i, got)
 			}

@@ -79,7 +79,9 @@ func (s *Service) Apply(ctx context.Context, action Action, t *Target, report fu
 	if err := validateForAdmin(t); err != nil {
 		return err
 	}
-	s.prepare(ctx, action)
+	if err := s.prepare(ctx, action); err != nil {
+		return err
+	}
 	t = proto.CloneOf(t)
 	if len(t.Zones) == 0 && len(t.Nodes) == 0 {
 		t.Zones = []string{s.cfg.Policy.Layout.Zone}
@@ -106,7 +108,7 @@ func (s *Service) Apply(ctx context.Context, action Action, t *Target, report fu
 
 // prepare brings this node up to date for an action. The ring takes changes of the membership in batches, and without
 // the latest batch a warm-up would place data where its owners do not look. A removal must also know every pin.
-func (s *Service) prepare(ctx context.Context, action Action) {
+func (s *Service) prepare(ctx context.Context, action Action) error {
 	history := s.cfg.Policy.Layout.Ring
 	table := history.Current()
 	isMissing := func(m member.Member) bool {
@@ -115,14 +117,15 @@ func (s *Service) prepare(ctx context.Context, action Action) {
 	}
 	if slices.ContainsFunc(s.cfg.Members(), isMissing) {
 		for start := time.Now(); history.Current() == table && time.Since(start) < maxRingWait; {
-			if backoff.Sleep(ctx, ringPollInterval) != nil {
-				return
+			if err := backoff.Sleep(ctx, ringPollInterval); err != nil {
+				return err
 			}
 		}
 	}
 	if action == Unpin || action == Evict || action == PlanEviction {
-		s.cfg.Policy.Registry.CatchUp(ctx)
+		return s.cfg.Policy.Registry.CatchUp(ctx)
 	}
+	return nil
 }
 
 // startDryRun returns the action to perform. For [PlanEviction], that is an eviction that changes nothing.

@@ -44,7 +44,9 @@ type dirPass struct {
 // Load, which pins the directory, Check, Unpin, Evict and PlanEviction. All but Unpin list the directory with the
 // mount's credentials, and fail if the origin refuses them.
 func (s *Service) ApplyToDir(ctx context.Context, action Action, dir Dir, report func(*Status) error) error {
-	s.prepare(ctx, action)
+	if err := s.prepare(ctx, action); err != nil {
+		return err
+	}
 	cfg := *s.cfg
 	target := &Target{Tenant: dir.Owner, Zones: []string{cfg.Policy.Layout.Zone}, Force: dir.Force}
 	p := &dirPass{dir: dir, service: s}

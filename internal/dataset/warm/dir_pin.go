@@ -52,7 +52,9 @@ func (p *dirPass) pin(ctx context.Context, report func(*Status) error) error {
 	}
 	previous, isRenewal := p.registry.Reservation(pin.Name)
 	if isRenewal {
-		p.registry.CatchUp(ctx)
+		if err := p.registry.CatchUp(ctx); err != nil {
+			return err
+		}
 		p.unpinned = []dataset.Rule{previous}
 		p.spareOthers()
 		p.releaseDeleted(ctx, p.datasets)
@@ -155,8 +157,10 @@ func (p *dirPass) describePins() {
 
 // ReleasePins removes an owner's pins on the given directories and below them, in all zones and at all endpoints. It
 // compares only names, so it needs neither a mount nor access to the origin.
-func (s *Service) ReleasePins(ctx context.Context, owner string, uris []string) *Status {
-	s.prepare(ctx, Unpin)
+func (s *Service) ReleasePins(ctx context.Context, owner string, uris []string) (*Status, error) {
+	if err := s.prepare(ctx, Unpin); err != nil {
+		return nil, err
+	}
 	p := pass{status: &Status{}}
 	var released []dataset.Rule
 	for _, pin := range pinsOf(s.cfg.Policy.Registry, owner) {
@@ -172,7 +176,7 @@ func (s *Service) ReleasePins(ctx context.Context, owner string, uris []string) 
 		}
 	}
 	s.cfg.Policy.Registry.ReleasePins(ctx, released)
-	return p.status
+	return p.status, nil
 }
 
 // reloadTenant returns the account for an owner's reloads, which must not count against the limit of any other work.

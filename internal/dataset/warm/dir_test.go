@@ -115,7 +115,7 @@ func TestUserWithoutAccessReleasesAPinButCannotRenewIt(t *testing.T) {
 		}
 		expect(t, "pins that another has released", c.onDir("user/2", Unpin, "").Unpinned, 0)
 		expect(t, "by directory", c.onDir("user/1", Unpin, "d/").RemovedPins, "[s3://b/d/]")
-		expect(t, "by name", c.services[0].ReleasePins(t.Context(), "user/1", []string{"s3://b/e"}).RemovedPins, "[s3://b/e/]")
+		expect(t, "by name", c.releaseByName("user/1", "s3://b/e").RemovedPins, "[s3://b/e/]")
 		time.Sleep(time.Second)
 		expect(t, "pins", c.userPins(), "[]")
 	})

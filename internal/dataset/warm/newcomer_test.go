@@ -19,6 +19,15 @@ func (c *testCluster) whileAway(change func()) {
 	c.setState(member.Alive, 0)
 }
 
+func (c *testCluster) releaseByName(owner, uri string) *Status {
+	c.t.Helper()
+	status, err := c.services[0].ReleasePins(c.t.Context(), owner, []string{uri})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return status
+}
+
 // A node removes pins and data according to all rules that were made before it returned.
 func TestNodeThatHasJustReturnedKnowsAllPins(t *testing.T) {
 	pinAsUser := func(c *testCluster) { c.onDir("user/1", Load, "d/") }
@@ -51,7 +60,7 @@ func TestNodeThatHasJustReturnedKnowsAllPins(t *testing.T) {
 			return c.onDir("user/1", Unpin, "d/")
 		}, 1},
 		{"release of a user's pin by name", pinAsUser, func(c *testCluster) *Status {
-			return c.services[0].ReleasePins(c.t.Context(), "user/1", []string{"s3://b/d"})
+			return c.releaseByName("user/1", "s3://b/d")
 		}, 1},
 	} {
 		t.Run(test.name, func(t *testing.T) {

@@ -119,8 +119,11 @@ func (p *adminPass) releaseDeleted(ctx context.Context) {
 	if p.pinFor() <= 0 || ctx.Err() != nil {
 		return
 	}
-	p.registry.CatchUp(ctx)
-	if _, err := p.evictDeleted(ctx, p.datasets, p.datasets); err != nil {
+	err := p.registry.CatchUp(ctx)
+	if err == nil {
+		_, err = p.evictDeleted(ctx, p.datasets, p.datasets)
+	}
+	if err != nil {
 		p.cfg.Logger.Warn("deleted files may stay pinned", "target", p.target.Name, "error", err)
 	}
 }
