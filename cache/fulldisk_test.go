@@ -210,18 +210,24 @@ func TestPrefetchThroughFullDisk(t *testing.T) {
 				origin := objstoretest.NewMem()
 				over, _ := startDiskCache(t, origin, disk.Config{Path: t.TempDir(), Geometry: g, SizeBytes: dirChunks * g.ChunkBytes, RelayBytes: c.relay, Policy: protectAll{}},
 					cache.Config{Arena: newArena(t, g, c.memory)})
-				var wg sync.WaitGroup
-				for reader := range c.readers {
-					wg.Go(func() {
-						for file := range c.files {
-							data := make([]byte, int64(c.chunks)*g.ChunkBytes)
-							rand.Read(data)
-							readSlowly(t, over, object(origin, fmt.Sprint(reader, file), data), c.readers == 1)
-						}
-					})
+				rounds := 1
+				if c.readers > 1 { // the readers race, and about one round in a hundred costs a tenth more
+					rounds = 4
 				}
-				wg.Wait()
-				total := int64(c.readers*c.files*c.chunks) * g.ChunkBytes
+				for round := range rounds {
+					var wg sync.WaitGroup
+					for reader := range c.readers {
+						wg.Go(func() {
+							for file := range c.files {
+								data := make([]byte, int64(c.chunks)*g.ChunkBytes)
+								rand.Read(data)
+								readSlowly(t, over, object(origin, fmt.Sprint(round, reader, file), data), c.readers == 1)
+							}
+						})
+					}
+					wg.Wait()
+				}
+				total := int64(rounds*c.readers*c.files*c.chunks) * g.ChunkBytes
 				if copies := float64(origin.Bytes()) / float64(total); copies > 1.05 {
 					t.Errorf("the origin sent %.2f copies in %d requests", copies, len(origin.Gets()))
 				}

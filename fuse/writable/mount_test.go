@@ -3,6 +3,7 @@ package writable_test
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -133,6 +134,9 @@ func (m *mount) files(root string) map[string]string {
 			return err
 		}
 		all[name], err = contentOf(root + "/" + name)
+		if errors.Is(err, fs.ErrNotExist) && objstore.IsTransient(name) { // the lease has just been released
+			return nil
+		}
 		return err
 	}))
 	return all
