@@ -22,17 +22,18 @@ const (
 	// firstPushTime bounds the wait for a neighbor's first update, because one that has missed the restart may have no
 	// news. It exceeds the time for which the others avoid a member that keeps restarting.
 	firstPushTime = 15 * time.Second
+	// maxCutOffTime is how long a restarted node expects its cluster, which waits as long for a missing member.
+	maxCutOffTime = 5 * time.Minute
 
 	catchUpInterval = 50 * time.Millisecond
 )
 
-// ErrBehind reports that a map may lack entries, because no other member has been in touch since this node started.
-var ErrBehind = errors.New("no other node has answered since this one started")
+var errCutOff = errors.New("no other node has answered since this one started; " +
+	"use another node, or retry once this one has found its cluster or has run for five minutes")
 
 // CatchUp merges the maps of a few other members into this one. Call it before a step that a missing entry would make
 // harmful: a node that has just started receives no updates until its neighbors notice it. If no member supplies its
-// map, such a node waits for those updates instead, and fails with [ErrBehind] if all its neighbors stay silent. A node
-// without neighbors is a cluster of its own. The whole map must fit in one message.
+// map, such a node waits for those updates instead, and fails if none comes. The whole map must fit in one message.
 func (m *Map[K, V]) CatchUp(ctx context.Context) error {
 	m.waitWhile(ctx, func() bool { // a node that was in a cluster has restarted, and is still alone
 		return m.linkedAt.IsZero() && !m.solitary && time.Since(m.created) < rejoinTime
@@ -46,14 +47,14 @@ func (m *Map[K, V]) CatchUp(ctx context.Context) error {
 		_ = m.receive(&replicatedpb.PushRequest{From: id, Entries: entries}) // a malformed map counts as no answer
 	}
 	m.waitWhile(ctx, func() bool { return !m.hasReceived && time.Since(m.linkedAt) < firstPushTime })
-	if m.isCutOff() {
-		return ErrBehind
+	if ctx.Err() == nil && m.isCutOff() {
+		return errCutOff
 	}
 	return ctx.Err()
 }
 
-// isCutOff reports whether this node has neighbors, but has never heard from one. A neighbor that acknowledges an
-// update replies only if it has news.
+// isCutOff reports whether this node belongs to a cluster, but has not heard from it since it started. A neighbor that
+// acknowledges an update replies only if it has news.
 func (m *Map[K, V]) isCutOff() bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -62,7 +63,22 @@ func (m *Map[K, V]) isCutOff() bool {
 			return false
 		}
 	}
-	return !m.hasReceived && len(m.links) > 0
+	return !m.solitary && !m.isInformed()
+}
+
+// isInformed reports whether this process has received entries, or no longer expects any. The caller holds m.mu.
+func (m *Map[K, V]) isInformed() bool { return m.hasReceived || time.Since(m.created) > maxCutOffTime }
+
+// updateSolitary records whether this node belongs to a cluster. The caller holds m.mu, and has updated the links.
+func (m *Map[K, V]) updateSolitary() {
+	if len(m.links) > 0 && m.linkedAt.IsZero() {
+		m.linkedAt = time.Now()
+	}
+	isLastMember := m.isInformed() && len(m.overlay.table().Members()) == 1
+	if solitary := len(m.links) == 0 && (m.solitary || isLastMember); solitary != m.solitary {
+		m.solitary = solitary
+		m.unsaved.Store(true)
+	}
 }
 
 // waitWhile returns once isPending is false or ctx is done. It holds m.mu while it calls isPending.

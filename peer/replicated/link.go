@@ -94,11 +94,7 @@ func (m *Map[K, V]) updateLinks() {
 			m.links[id] = &link[K]{pending: m.keys()}
 		}
 	}
-	if len(neighbors) > 0 && m.linkedAt.IsZero() {
-		m.linkedAt = time.Now()
-		m.solitary = false
-		m.unsaved.Store(true)
-	}
+	m.updateSolitary()
 }
 
 func (m *Map[K, V]) keys() map[K]struct{} {

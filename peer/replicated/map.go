@@ -94,7 +94,7 @@ type Map[K comparable, V any] struct {
 	// For CatchUp, and also guarded by mu.
 	created     time.Time
 	linkedAt    time.Time // when this process first had a neighbor, or zero
-	solitary    bool      // neither this process nor an earlier one has had a neighbor
+	solitary    bool      // the node never had a neighbor, or has outlasted all others; saved
 	hasReceived bool      // another member has sent entries to this process
 }
 

@@ -281,13 +281,45 @@ func TestCatchUpFailsUntilANeighborAnswers(t *testing.T) {
 		c.Nodes[1].Frozen.Store(true)
 		c.Nodes[2].Frozen.Store(true)
 		restarted := startMap(c, c.Start("n0"))
-		if err := restarted.CatchUp(t.Context()); !errors.Is(err, ErrBehind) {
-			t.Errorf("got %v, want %v", err, ErrBehind)
+		if err := restarted.CatchUp(t.Context()); !errors.Is(err, errCutOff) {
+			t.Errorf("got %v, want %v", err, errCutOff)
 		}
 		c.Nodes[2].Frozen.Store(false)
 		time.Sleep(time.Minute)
 		catchUp(t, restarted)
 	})
+}
+
+// A node that restarts alone expects its cluster for a while, unless it had outlasted the other members.
+func TestCatchUpOfALoneNode(t *testing.T) {
+	for _, wasLast := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			c := rpctest.New(2)
+			defer c.Close()
+			cfg := Config[int, int]{Name: "test", Codec: testCodec, MaxEntries: testLimit, State: memoryState{}}
+			start := func(n *rpctest.Node) *testMap {
+				m := NewMap(NewOverlay(n.Endpoint, c.History.Current), cfg)
+				n.Go(m.Run)
+				return m
+			}
+			start(c.Nodes[0])
+			startMap(c, c.Nodes[1])
+			time.Sleep(5 * time.Second)
+			if !wasLast {
+				c.Nodes[0].Stop()
+			}
+			c.SetMembers(c.Members()[:1])
+			time.Sleep(5 * time.Second)
+			c.Nodes[0].Stop()
+
+			restarted := start(c.Start("n0"))
+			if err := restarted.CatchUp(t.Context()); errors.Is(err, errCutOff) == wasLast {
+				t.Errorf("it was the last member: %v; got the error %v", wasLast, err)
+			}
+			time.Sleep(maxCutOffTime)
+			catchUp(t, restarted)
+		})
+	}
 }
 
 // A restarted node catches up although it is alone at first, and although the others can only push. A node that was

@@ -51,10 +51,7 @@ func (p *dirPass) pin(ctx context.Context, report func(*Status) error) error {
 		return err
 	}
 	previous, isRenewal := p.registry.Reservation(pin.Name)
-	if isRenewal {
-		if err := p.registry.CatchUp(ctx); err != nil {
-			return err
-		}
+	if isRenewal && p.registry.CatchUp(ctx) == nil { // otherwise deleted files stay until the next renewal
 		p.unpinned = []dataset.Rule{previous}
 		p.spareOthers()
 		p.releaseDeleted(ctx, p.datasets)

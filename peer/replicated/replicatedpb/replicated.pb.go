@@ -177,7 +177,7 @@ type Entries struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Time          *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"` // on the writer's clock, to translate expiry times
 	Entries       []*Entry               `protobuf:"bytes,2,rep,name=entries,proto3" json:"entries,omitempty"`
-	Solitary      bool                   `protobuf:"varint,3,opt,name=solitary,proto3" json:"solitary,omitempty"` // on disk: the writer has never had a neighbor
+	Solitary      bool                   `protobuf:"varint,3,opt,name=solitary,proto3" json:"solitary,omitempty"` // on disk: the writer belongs to no cluster
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
