@@ -47,6 +47,8 @@ func raceOutcomes(state int, c raceCall) (next []int) {
 		"close":  {{nameClaimed, "None", namePresent}},
 		"make":   {{nameMissing, "None", namePresent}, {namePresent, "EEXIST", namePresent}},
 		"remove": {{namePresent, "None", nameMissing}, {nameMissing, "ENOENT", state}, {nameClaimed, "ENOENT", state}},
+		"lock":   {{state, "None", state}},
+		"unlock": {{state, "None", state}},
 		"add":    {{state, value, state + 1}},
 		"read":   {{state, value, state}, {0, "ENOENT", 0}},
 	}
@@ -161,6 +163,7 @@ func race(t *testing.T, c *cluster.Cluster, seed uint64, root string, flags ...s
 	must(t, os.WriteFile(stopFile, nil, 0o644))
 
 	byName := make(map[string][]porcupine.Operation)
+	var repeatedUnlock bool
 	for _, r := range racers {
 		if err := r.cmd.Wait(); err != nil && r.cmd.ProcessState.Exited() {
 			t.Errorf("the program for %s: %v", r.role, err)
@@ -169,13 +172,20 @@ func race(t *testing.T, c *cluster.Cluster, seed uint64, root string, flags ...s
 			call := op.Input.(raceCall)
 			// A call that a restart interrupts is repeated, as on NFS. It can take effect twice, or take the success
 			// of a rival for its own.
-			if r.role == "names" && r.node == crashed && op.Call < crashedAt && op.Return > crashedAt && call.Result == "None" {
+			isRepeated := r.node == crashed && op.Call < crashedAt && op.Return > crashedAt && call.Result == "None"
+			repeatedUnlock = repeatedUnlock || (isRepeated && call.Call == "unlock")
+			if isRepeated && r.role == "names" {
 				call.Result = ""
 				op.Input = call
 				byName[call.Name] = append(byName[call.Name], op)
 			}
 			byName[call.Name] = append(byName[call.Name], op)
 		}
+	}
+	if repeatedUnlock { // it may have removed the lock file of the next holder
+		isLater := func(op porcupine.Operation) bool { return op.Return > crashedAt }
+		byName["dotted"] = slices.DeleteFunc(byName["dotted"], isLater)
+		byName["dotted.lock"] = slices.DeleteFunc(byName["dotted.lock"], isLater)
 	}
 	c.Origin.SetFault(nil)
 	checkRace(t, byName, mounts[c.Nodes[0]])

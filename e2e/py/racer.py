@@ -98,21 +98,19 @@ def locks(rng: random.Random, _own: str) -> None:
             record("read", "flock", read_shared, "flock")
 
 
-def count_under_lock_file(name: str) -> int:
+def create_lock_file(name: str) -> None:
     while True:
         try:
-            os.close(os.open(name + ".lock", os.O_WRONLY | os.O_CREAT | os.O_EXCL))
-            break
+            os.close(os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL))
+            return
         except FileExistsError:
             time.sleep(0.02)
-    try:
-        return count_in(name)
-    finally:
-        os.unlink(name + ".lock")
 
 
 def lock_files(_rng: random.Random, _own: str) -> None:
-    record("add", "dotted", count_under_lock_file, "dotted")
+    if record("lock", "dotted.lock", create_lock_file, "dotted.lock") is None:
+        record("add", "dotted", count_in, "dotted")
+        record("unlock", "dotted.lock", os.unlink, "dotted.lock")
 
 
 def append(line: str) -> str:
