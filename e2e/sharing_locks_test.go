@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -72,6 +73,37 @@ func testLocksSurviveRestart(w writeTest) {
 		w.Errorf("the waiting lock returns %s", got)
 	}
 	w.wantNoHiddenObjects()
+}
+
+// The daemon crashes after it has taken a lock, and before it has looked for the file's current content.
+func testInterruptedLockShowsCurrentContent(w writeTest) {
+	w.save(w.a+"f", "old")
+	a, b := w.console(w.a), w.console(w.b)
+	a.do(`f = open("f", "r+b", 0); r = open("f", "rb", 0); assert r.read() == b"old"`)
+	b.do(`f = open("f", "r+b", 0); lockf(f, LOCK_EX); f.write(b"new"); f.close()`)
+	looking := make(chan struct{})
+	noteLookup := sync.OnceFunc(func() { close(looking) })
+	release := make(chan struct{})
+	defer close(release)
+	var isLocked atomic.Bool
+	w.c.Origin.SetFault(func(r origin.Request) *origin.Fault {
+		if r.Op == origin.OpOther && strings.Contains(r.Key, "-lock-") {
+			isLocked.Store(true)
+		}
+		if r.Op != origin.OpHead || r.Key != w.prefix+"f" || !isLocked.Load() {
+			return nil
+		}
+		noteLookup()
+		return &origin.Fault{Hang: release}
+	})
+	a.send(`lockf(f, LOCK_EX)`)
+	<-looking
+	w.c.Origin.SetFault(nil)
+	w.restart()
+	if got := a.result(); got != "ok" {
+		w.Fatalf("the interrupted lock returns %s", got)
+	}
+	a.do(`assert f.read() == b"new"; r.seek(0); assert r.read() == b"new"`)
 }
 
 // SEMANTICS D47: The locks of a killed process are released at once, and those of a lost node within a minute. A holder

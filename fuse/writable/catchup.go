@@ -27,11 +27,16 @@ func (c *core) catchUp(ctx context.Context, n *node) (hasChanged bool, err error
 		hasChanged, err = f.catchUp(ctx)
 		return err
 	})
-	id := c.nodes.state(n).ID
-	if hasChanged && c.cfg.Readers(id) != NoReaders {
-		c.cfg.DropPages(id)
+	if hasChanged {
+		c.dropPages(n)
 	}
 	return hasChanged, err
+}
+
+func (c *core) dropPages(n *node) {
+	if id := c.nodes.state(n).ID; c.cfg.Readers(id) != NoReaders {
+		c.cfg.DropPages(id)
+	}
 }
 
 func (f file) catchUp(ctx context.Context) (hasChanged bool, _ error) {

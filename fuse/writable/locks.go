@@ -11,6 +11,7 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/writable/lease"
 )
 
@@ -81,11 +82,16 @@ func (l locker) lock(h *gofuse.InHeader, n *node, want lock, waits bool) error {
 	for attempts := 0; ; attempts++ {
 		_, changed := l.locks.status()
 		epoch, err := l.take(ctx, n, want)
-		if err == nil && !isConversion {
+		switch {
+		case err != nil:
+		case !isConversion:
 			err = l.catchUpSince(ctx, n, epoch)
 			if err != nil {
 				_ = l.change(n, release) // the first error matters
 			}
+		case kernel.IsResent(h): // the previous process may have taken the lock, and stopped while it was catching up
+			_, err = l.catchUp(ctx, n)
+			l.dropPages(n)
 		}
 		local, isLocal := errors.AsType[blocked](err)
 		_, isRemote := errors.AsType[*lease.Conflict](err)
