@@ -178,6 +178,10 @@ func race(t *testing.T, c *cluster.Cluster, seed uint64, root string, flags ...s
 				call.Result = ""
 				op.Input = call
 				byName[call.Name] = append(byName[call.Name], op)
+				if call.Call == "close" { // the claim has ended, so the repetition simply creates the file
+					call.Call = "make"
+					op.Input = call
+				}
 			}
 			byName[call.Name] = append(byName[call.Name], op)
 		}
