@@ -1,6 +1,6 @@
 # The Shardwell image. `make image` builds the same image without Docker.
 #   docker build -f deploy/Dockerfile -t shardwell:0.8.0 .
-FROM --platform=$BUILDPLATFORM golang:1.26 AS build
+FROM --platform=$BUILDPLATFORM golang:1.27 AS build
 WORKDIR /src
 COPY go.mod go.sum ./
 RUN go mod download

@@ -2,4 +2,4 @@
 // dependencies.
 module github.com/shardwell/shardwell/e2e/demo
 
-go 1.26.0
+go 1.27.0

@@ -1,7 +1,7 @@
 // Third-party controllers that ../build.sh compiles for the test cluster.
 module github.com/shardwell/shardwell/e2e/kubernetes/tools
 
-go 1.26.0
+go 1.27.0
 
 require (
 	cel.dev/expr v0.26.0 // indirect

@@ -1,7 +1,7 @@
 // Volcano's controller and scheduler, which ../build.sh compiles for the test cluster.
 module github.com/shardwell/shardwell/e2e/kubernetes/volcano
 
-go 1.26.0
+go 1.27.0
 
 require (
 	cel.dev/expr v0.25.3 // indirect
