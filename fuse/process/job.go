@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -107,8 +108,11 @@ func (o origin) isWorker() bool {
 		return true
 	}
 	command, _ := Read(o.id, "cmdline") // an error gives no text
-	return strings.Contains(command, "\x00-c\x00from multiprocessing.")
+	return pythonWorker.MatchString(command)
 }
+
+// pythonWorker matches the command lines of multiprocessing's spawned workers and of its fork server.
+var pythonWorker = regexp.MustCompile(`\x00-c\x00[^\x00]*from multiprocessing\.(spawn|forkserver) import `)
 
 var shells = []string{"sh", "ash", "bash", "csh", "dash", "fish", "ksh", "tcsh", "zsh"}
 

@@ -9,6 +9,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/shardwell/shardwell/base/machinetest"
 )
 
 func TestWorkersBelongToTheJobOfTheirParent(t *testing.T) {
@@ -17,7 +19,6 @@ func TestWorkersBelongToTheJobOfTheirParent(t *testing.T) {
 	for child, isWorker := range map[string]bool{
 		"(" + report + ")":       true,
 		"sh -c '" + report + "'": false,
-		"sh -c 'from multiprocessing.spawn 2>&-; " + report + "'": true,
 	} {
 		cmd := exec.Command("sh", "-c", "read go; "+child+"; true")
 		in, _ := cmd.StdinPipe()
@@ -38,6 +39,46 @@ func TestWorkersBelongToTheJobOfTheirParent(t *testing.T) {
 		}
 		in.Close()
 		_ = cmd.Wait()
+	}
+}
+
+// The program prints the ID of each child, and keeps it alive until it has read a line.
+const pythonChildren = `import multiprocessing, os, subprocess, sys, time
+time.sleep(0.2)
+for method in multiprocessing.get_all_start_methods():
+    with multiprocessing.get_context(method).Pool(1) as pool:
+        print(method, pool.apply(os.getpid), flush=True)
+        input()
+program = "from multiprocessing import Pool; import os; print('program', os.getpid(), flush=True); input()"
+subprocess.run([sys.executable, "-c", program])
+`
+
+func TestPythonWorkersBelongToTheJobWithEachStartMethod(t *testing.T) {
+	machinetest.Need(t, machinetest.Program("python3"))
+	cmd := exec.CommandContext(t.Context(), "python3", "-c", pythonChildren)
+	in, _ := cmd.StdinPipe()
+	out, _ := cmd.StdoutPipe()
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer cmd.Wait()
+	defer in.Close()
+	job, err := JobStart(uint32(cmd.Process.Pid))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for range []string{"fork", "spawn", "forkserver", "program"} {
+		var kind string
+		var id uint32
+		if _, err := fmt.Fscanln(out, &kind, &id); err != nil {
+			t.Fatal(err)
+		}
+		start, err := JobStart(id)
+		belongs := start.Before(job.Add(10 * clockTick))
+		if err != nil || belongs != (kind != "program") {
+			t.Errorf("%s: its job began %v after its parent, %v", kind, start.Sub(job), err)
+		}
+		fmt.Fprintln(in)
 	}
 }
 
