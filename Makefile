@@ -13,15 +13,15 @@ ARCHES ?= amd64 arm64
 IMAGE := ghcr.io/shardwell/shardwell
 ARCHIVE := $(CURDIR)/bin/shardwell-image.tar
 
-LINT := go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
+LINT := go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.16.0
 ACTIONLINT := github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
-NFPM := github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0
+NFPM := github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.49.1
 PROTOC_GEN_GO := google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12
 PROTOC_GEN_GO_GRPC := google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2
 CONTROLLER_GEN := sigs.k8s.io/controller-tools/cmd/controller-gen@v0.23.0
 FAKE_GCS_SERVER := github.com/fsouza/fake-gcs-server@v1.56.1
-AZURITE := azurite@3.35.0
-MERMAID_VERSION := 12.4.1
+AZURITE := azurite@3.38.0
+MERMAID_VERSION := 13.0.0
 PYTHON_LINT := $(CURDIR)/.cache/python-lint
 SITE_TOOLS := $(CURDIR)/.cache/site
 SITE_MERMAID := $(CURDIR)/.cache/mermaid-$(MERMAID_VERSION)/mermaid.min.js
@@ -130,7 +130,7 @@ $(SITE_MERMAID):
 	cd $(@D) && npm pack --silent mermaid@$(MERMAID_VERSION)
 	tar -xzf $(@D)/mermaid-$(MERMAID_VERSION).tgz -C $(@D) --strip-components=2 package/dist/mermaid.min.js
 
-site: $(SITE_TOOLS)/installed $(SITE_MERMAID) ## Build the documentation site in bin/site/html, and check its links (needs Python 3.11 and npm)
+site: $(SITE_TOOLS)/installed $(SITE_MERMAID) ## Build the documentation site in bin/site/html, and check its links (needs Python and npm)
 	rm -rf bin/site
 	python3 deploy/site/prepare.py bin/site $(SITE_MERMAID)
 	cd bin/site && $(SITE_TOOLS)/bin/zensical build --strict
@@ -165,7 +165,7 @@ $(PYTHON_LINT)/installed: deploy/python/requirements-lint.txt
 	touch $@
 
 # The package has its own settings for mypy, and tests need no types.
-check-python: $(PYTHON_LINT)/installed ## Lint the Python files and check their types (needs Python 3.10)
+check-python: $(PYTHON_LINT)/installed ## Lint the Python files and check their types (needs Python)
 	$(PYTHON_LINT)/bin/ruff check --no-cache
 	$(PYTHON_LINT)/bin/ruff format --no-cache --diff
 	cd deploy/python && $(PYTHON_LINT)/bin/mypy --cache-dir $(PYTHON_LINT)/cache

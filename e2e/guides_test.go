@@ -139,7 +139,8 @@ func runSteps(t *testing.T, path string, steps []step) string {
 		Name: "shell",
 		Args: []string{"testdata/guides/machine", filepath.Join(c.Cage.Dir, "root"), script.String()},
 		Env: []string{
-			"PAGE=" + path, "DAEMON=" + c.Tools.Shardwell, "KEEPER=" + c.Tools.Keeper, fmt.Sprint("ORIGIN=", c.Origin.Host.IP),
+			"PAGE=" + path, "DAEMON=" + c.Tools.Shardwell, "KEEPER=" + c.Tools.Keeper, "PYTHON=" + c.Tools.Python,
+			fmt.Sprint("ORIGIN=", c.Origin.Host.IP),
 		},
 	})
 	must(t, err)

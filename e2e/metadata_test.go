@@ -88,11 +88,11 @@ func TestZarrSeesAppendWhole(t *testing.T) {
 			must(t, err)
 		}
 	}
-	python("zarr.open(d, 'w', shape=2, chunks=4, dtype='i1')[:] = 1", local)
+	python("zarr.open(d, mode='w', shape=2, chunks=4, dtype='i1', zarr_format=2)[:] = 1", local)
 	upload("0", ".zarray")
 	dir := mountOn(t, c.Nodes[0], "s3://"+bucket+"/array")
-	python("zarr.open(d, 'a').append([7, 7, 7, 7])", local)
-	const read = "print(*zarr.open(d, 'r')[:])"
+	python("zarr.open(d, mode='a').append([7, 7, 7, 7])", local)
+	const read = "print(*zarr.open(d, mode='r')[:])"
 	if got := python(read, dir); got != "1 1" {
 		t.Fatalf("before the append, zarr read %q", got)
 	}

@@ -25,7 +25,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.9", "3.10", "3.11", "3.12", "3.13"]
+        python: ["3.14", "3.15"]
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
@@ -42,7 +42,7 @@ jobs:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - uses: actions/setup-go@v6
-        with: {go-version: "1.26", check-latest: true}
+        with: {go-version: "1.27", check-latest: true}
       - run: sudo apt-get update -q && sudo apt-get install -q -y prometheus
       - run: go run golang.org/x/vuln/cmd/govulncheck@v1.9.0 ./...
       - run: make check-release release image

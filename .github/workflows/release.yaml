@@ -34,7 +34,7 @@ jobs:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
       - uses: actions/setup-go@v6
-        with: {go-version: "1.26", check-latest: true}
+        with: {go-version: "1.27", check-latest: true}
       - run: make release "VERSION=${GITHUB_REF_NAME#v}"
       - uses: actions/attest-build-provenance@v3
         with:

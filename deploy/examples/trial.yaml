@@ -38,7 +38,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: trial
-          image: registry.example.com/team/pytorch:2  # any image with torch and boto3
+          image: registry.example.com/team/pytorch:2  # any image with Python 3.14, torch and boto3
           command: [torchrun]
           args:
             - --nnodes=2

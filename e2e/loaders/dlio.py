@@ -5,11 +5,13 @@ import sys
 import tempfile
 import types
 
+import dftracer.python
 import mpi4py
 
 mpi4py.rc.initialize = False  # MPI does not survive a fork
 # This module imports TensorFlow for a profiler that stays off.
 sys.modules["dlio_benchmark.profiler.tf_profiler"] = types.SimpleNamespace(TFProfiler=None)
+sys.modules["dftracer.logger"] = dftracer.python  # the name under which DLIO imports it
 
 import dlio_benchmark.checkpointing.pytorch_checkpointing  # noqa: E402 (imported on first use)
 import dlio_benchmark.data_loader.torch_data_loader  # noqa: E402

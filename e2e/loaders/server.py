@@ -16,6 +16,7 @@ import gc
 import importlib
 import inspect
 import json
+import multiprocessing
 import os
 import shutil
 import socketserver
@@ -76,6 +77,7 @@ class Server(socketserver.ForkingMixIn, socketserver.UnixStreamServer):
 
 
 if __name__ == "__main__":
+    multiprocessing.set_start_method("fork")  # other workers would import everything again
     for module in sys.argv[2:]:
         load(module)
     gc.freeze()  # a collection in a child would copy every page of the parent

@@ -4,7 +4,6 @@ import multiprocessing.popen_fork  # noqa: F401 (DataLoader imports these on fir
 import multiprocessing.queues  # noqa: F401
 import multiprocessing.synchronize  # noqa: F401
 
-import torch.profiler._cupti_monitor  # noqa: F401
 from torch.utils.data import DataLoader
 
 from job import digest

@@ -4,8 +4,6 @@ Prefetching is a hint: paths outside a mount are ignored, and so are errors from
 the mount. Invalid arguments raise TypeError or ValueError.
 """
 
-from __future__ import annotations
-
 import collections
 import itertools
 import os
@@ -13,7 +11,7 @@ import platform
 import re
 import sys
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Literal, TypeVar, Union, overload
+from typing import Any, Literal, overload
 
 __all__ = ["prefetch", "plan", "ahead", "plans", "expand"]
 __version__ = "0.8.0"
@@ -28,9 +26,8 @@ _PLANS = "user.shardwell.plan"
 _MAX_NAMES = 1 << 17  # per plan
 _AHEAD = 256  # size of the sliding plan, in shards
 
-_Path = Union[str, bytes, os.PathLike[str], os.PathLike[bytes]]
-_Shard = Union[_Path, dict[str, Any]]  # a dict has its path under "url"
-_ShardT = TypeVar("_ShardT", bound=_Shard)
+type _Path = str | bytes | os.PathLike[str] | os.PathLike[bytes]
+type _Shard = _Path | dict[str, Any]  # a dict has its path under "url"
 
 
 def prefetch(dataset: Any, *, shuffle: bool | Literal["node"] = False) -> Any:
@@ -54,7 +51,7 @@ def prefetch(dataset: Any, *, shuffle: bool | Literal["node"] = False) -> Any:
 @overload
 def plan(urls: _Path, rank: int | str | None = None) -> list[str]: ...
 @overload
-def plan(urls: Iterable[_ShardT], rank: int | str | None = None) -> list[_ShardT]: ...
+def plan[T: _Shard](urls: Iterable[T], rank: int | str | None = None) -> list[T]: ...
 def plan(urls: _Path | Iterable[_Shard], rank: int | str | None = None) -> list[Any]:
     """Submit the shards this process will read, in order, and return them as a list.
 
@@ -78,7 +75,7 @@ def plan(urls: _Path | Iterable[_Shard], rank: int | str | None = None) -> list[
     return shards
 
 
-def ahead(shards: Iterable[_ShardT]) -> Iterator[_ShardT]:
+def ahead[T: _Shard](shards: Iterable[T]) -> Iterator[T]:
     """Yield shards unchanged, keeping the next 128 to 256 in the mount's plan.
 
     Place this pipeline stage after shards are shuffled and split, and before
@@ -87,7 +84,7 @@ def ahead(shards: Iterable[_ShardT]) -> Iterator[_ShardT]:
     return _ahead(shards, None)
 
 
-def _check_shard(shard: _ShardT) -> _ShardT:
+def _check_shard[T: _Shard](shard: T) -> T:
     url = shard.get("url") if isinstance(shard, dict) and not shard.keys() & {"__key__", "stream"} else shard
     if not isinstance(url, (str, bytes, os.PathLike)):
         raise TypeError(
@@ -97,7 +94,7 @@ def _check_shard(shard: _ShardT) -> _ShardT:
     return shard
 
 
-def _ahead(shards: Iterable[_ShardT], label: str | None) -> Iterator[_ShardT]:
+def _ahead[T: _Shard](shards: Iterable[T], label: str | None) -> Iterator[T]:
     source = map(_check_shard, shards)
     waiting = collections.deque(itertools.islice(source, _AHEAD))
     plan(waiting, label)
@@ -114,7 +111,7 @@ def plans(directory: _Path) -> str:
     """Return the progress of each plan on the mount containing directory, one per line."""
     try:
         return os.getxattr(os.fspath(directory), _PLANS).decode("utf-8", "replace")
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         return ""
 
 
@@ -197,7 +194,7 @@ def _submit(urls: Iterable[_Shard], label: str) -> None:
             top = _mount_root(os.path.dirname(path), known)
             if top is not None:
                 by_directory.setdefault(top, []).append(os.fsencode(os.path.relpath(path, top)))
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             continue  # not a valid file name
     for top, names in by_directory.items():
         _send(top, names, label)
@@ -222,7 +219,7 @@ def _mount_root(directory: str, known: dict[str, str | None]) -> str | None:
     top = None
     try:
         os.getxattr(directory, _SOURCE)
-    except (OSError, AttributeError):
+    except OSError, AttributeError:
         pass
     else:
         parent = os.path.dirname(directory)

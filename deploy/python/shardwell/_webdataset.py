@@ -1,7 +1,5 @@
 """WebDataset integration. Importing this module requires torch and webdataset."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 import os
@@ -82,7 +80,7 @@ def _shuffle_within_node(order: list[dict[str, Any]], epoch: int, rank: int, ran
     places = [place for place in range(len(order)) if place % ranks in node]
     shards = [order[place] for place in places]
     random.Random(f"{epoch}/{node.start}").shuffle(shards)
-    for place, shard in zip(places, shards):
+    for place, shard in zip(places, shards, strict=True):
         order[place] = shard
 
 

@@ -4,6 +4,7 @@ import collections
 import os
 import pathlib
 import re
+import subprocess
 import sys
 import tarfile
 import tempfile
@@ -16,7 +17,7 @@ try:
     import webdataset as wds
     from torch.utils.data import DataLoader
 except ModuleNotFoundError as err:
-    if os.environ.get("NO_SHARDWELL_SKIPS") and sys.version_info >= (3, 10):  # webdataset needs 3.10
+    if os.environ.get("NO_SHARDWELL_SKIPS"):
         raise
     raise unittest.SkipTest(f"{err}; install the package with its 'test' extra") from err
 
@@ -55,11 +56,15 @@ class WebDataset(unittest.TestCase):
         self.assertTrue(snippets)
         for snippet in snippets:
             with self.subTest(snippet):
+                script = pathlib.Path(self.dir, "train.py")
+                train = 'def train(batch): print(epoch, *batch["__key__"])\n'
+                script.write_text(train + snippet.replace("/data/", self.dir + "/"))
                 seen = collections.defaultdict(list)
                 for rank in range(3):
-                    scope = {"train": lambda batch: seen[scope["epoch"]].extend(batch["__key__"])}
-                    with as_rank(rank, 3):
-                        exec(snippet.replace("/data/", self.dir + "/"), scope)
+                    with as_rank(rank, 3), mock.patch.dict(os.environ, PYTHONPATH=os.path.dirname(*shardwell.__path__)):
+                        output = subprocess.check_output([sys.executable, "-W", "ignore", script], text=True)
+                    for epoch, *batch in map(str.split, output.splitlines()):
+                        seen[int(epoch)] += batch
                 for epoch in range(2):
                     self.assertCountEqual(seen[epoch], self.keys)
 
@@ -88,11 +93,11 @@ class WebDataset(unittest.TestCase):
 
     def test_set_epoch_reaches_persistent_workers(self):
         seen = [[], []]
-        for rank, method in enumerate(["fork", "spawn"]):
+        for rank, method in enumerate(["fork", "spawn", "forkserver"]):
             dataset = shardwell.prefetch(self.dataset(), shuffle=True).decode()
             loader = DataLoader(dataset, None, num_workers=1, persistent_workers=True, multiprocessing_context=method)
             # Like a process group, this patch is not inherited by spawned workers.
-            with mock.patch.object(wds.utils, "pytorch_worker_info", return_value=(rank, 2, 0, 1)):
+            with mock.patch.object(wds.utils, "pytorch_worker_info", return_value=(rank, 3, 0, 1)):
                 for epoch in range(2):
                     dataset.set_epoch(epoch)
                     seen[epoch] += keys(loader)

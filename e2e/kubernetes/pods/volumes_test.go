@@ -125,10 +125,12 @@ func TestWholeDataset(t *testing.T) {
 	wantOriginBytes(t, "wds", bytes)
 
 	// Read it with the webdataset library from the host.
-	mounts, volumes := hostPaths("/usr", "/lib", "/lib64", "/etc", env.tools.Scripts, filepath.Dir(filepath.Dir(env.tools.Python)))
+	python, err := filepath.EvalSymlinks(filepath.Join(env.tools.Root, ".cache", "frameworks"))
+	must(t, err)
+	mounts, volumes := hostPaths("/usr", "/lib", "/lib64", "/etc", env.tools.Scripts, python)
 	runPods(t, pod{
 		name: "webdataset", ns: "default", volume: inline("wds"), security: "runAsUser: 1000",
-		script:  fmt.Sprintf("%s %s/epoch.py /data /data/manifest.json 2 2", env.tools.Python, env.tools.Scripts),
+		script:  fmt.Sprintf("%s/bin/python %s/epoch.py /data /data/manifest.json 2 2", python, env.tools.Scripts),
 		mounts:  mounts + "{name: tmp, mountPath: /tmp}, {name: shm, mountPath: /dev/shm}",
 		volumes: volumes + "{name: tmp, emptyDir: {}}, {name: shm, emptyDir: {medium: Memory}}",
 	})

@@ -4,8 +4,6 @@ Run one rank per accelerator, with torchrun or srun. All paths must be in Shardw
 s3:// URIs, which measures the bucket alone. Several ranks need the same TRIAL_SECRET or AWS_SECRET_ACCESS_KEY.
 """
 
-from __future__ import annotations
-
 import argparse
 import json
 import os

@@ -4,8 +4,6 @@ Ranks tell each other which files to read and what to name the files that they c
 starts with a challenge in both directions, which only a holder of the shared secret can answer.
 """
 
-from __future__ import annotations
-
 import contextlib
 import hmac
 import json
@@ -14,7 +12,7 @@ import re
 import socket
 import time
 from collections.abc import Callable, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from . import TrialError
 
@@ -22,8 +20,6 @@ FAN_OUT = 16  # a barrier of 4,000 ranks crosses three levels
 TIMEOUT_SECONDS = 600  # allows for Pods that wait for a node and an image
 GREETING_SECONDS = 5
 TOKEN_BYTES = 32  # of a challenge, and of its answer by HMAC-SHA256
-
-Result = TypeVar("Result")  # travels as JSON, so other ranks receive a tuple as a list
 
 
 class Aborted(TrialError):
@@ -170,7 +166,7 @@ class Group:
         while True:
             try:
                 connection, (host, *_) = server.accept()
-            except socket.timeout as err:
+            except TimeoutError as err:
                 raise TrialError(f"rank {min(missing)} has not joined; check that it has started") from err
             link = Link(connection)
             if link.authenticate(self.secret, accepted=True):
@@ -212,8 +208,11 @@ class Group:
         self.parent = self._connect(host, port)
         self.parent.send(greeting)
 
-    def agree(self, value: object, decide: Callable[[list[Any]], Result]) -> Result:
-        """Call decide on rank 0 with a list of all values but None, in any order. All ranks return its result."""
+    def agree[Result](self, value: object, decide: Callable[[list[Any]], Result]) -> Result:
+        """Call decide on rank 0 with a list of all values but None, in any order. All ranks return its result.
+
+        The result travels as JSON, so other ranks receive a tuple as a list.
+        """
         values = [] if value is None else [value]
         for child in self.children:
             values += child.receive()
@@ -226,7 +225,7 @@ class Group:
             child.send(result)
         return result
 
-    def on_first(self, function: Callable[[], Result]) -> Result:
+    def on_first[Result](self, function: Callable[[], Result]) -> Result:
         """Wait for all ranks, and call function on rank 0. All ranks return its result."""
         return self.agree(None, lambda _: function())
 

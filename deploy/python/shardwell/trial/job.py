@@ -4,8 +4,6 @@ As in PyTorch's DataLoader, each rank has worker processes, takes batches from t
 batches ahead. A step sleeps in place of the accelerator and ends at a barrier, so one rank's stall stalls all.
 """
 
-from __future__ import annotations
-
 import contextlib
 import heapq
 import math
@@ -187,7 +185,7 @@ def read(group: Group, store: Store, streams: list[Stream], limit_seconds: float
     with started(group, store, streams) as workers:
         start = time.monotonic()
         deadline = start + limit_seconds
-        for worker, stream in zip(workers, streams):
+        for worker, stream in zip(workers, streams, strict=True):
             worker.request(length_of(stream), deadline)
         for worker in workers:
             worker.pipe.poll(max(0, deadline - time.monotonic()))

@@ -1,7 +1,5 @@
 """Checks the input, and runs each phase from the bucket and through the mount."""
 
-from __future__ import annotations
-
 import argparse
 import collections
 import contextlib

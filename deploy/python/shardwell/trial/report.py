@@ -1,7 +1,5 @@
 """Turns the figures of the ranks into a table and notes."""
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterator, Mapping
 
 from . import Record

@@ -1,7 +1,5 @@
 """The ways to a file: through a directory, and directly from its bucket, streamed or in parallel ranges."""
 
-from __future__ import annotations
-
 import abc
 import collections
 import concurrent.futures

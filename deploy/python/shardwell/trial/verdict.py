@@ -1,7 +1,5 @@
 """Says what the figures mean for the job: a conclusion, followed by every comparison, favorable or not."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 
 from . import Record, report
