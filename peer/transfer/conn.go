@@ -87,21 +87,38 @@ func (c *serverConn) Close() error {
 	return c.Conn.Close()
 }
 
-// ReadFrom sends src, with sendfile if it is a *fileFrame and the connection allows it.
+// ReadFrom sends src, with sendfile if it is a frame and the connection allows it.
 func (c *serverConn) ReadFrom(src io.Reader) (n int64, err error) {
+	f := frameOf(src)
+	if f == nil {
+		return io.Copy(struct{ io.Writer }{c}, src) // Write keeps the order of held bytes
+	}
 	c.slot.Touch()
-	f, isFrame := src.(*fileFrame)
 	held := int64(len(c.held))
-	if isFrame && held > 0 {
+	if held > 0 {
 		f.head = append(c.held, f.head...)
 		c.held = nil
 	}
-	if isFrame && c.raw != nil {
+	if c.raw != nil {
 		n, err = c.sendFrame(f)
 	} else {
-		n, err = tlsbatch.Copy(c.w, src)
+		n, err = tlsbatch.Copy(c.w, f)
 	}
 	return max(0, n-held), err
+}
+
+// frameOf returns the frame that src reads in full, or nil. Package net/http limits a source to the rest of the
+// response's Content-Length.
+func frameOf(src io.Reader) *fileFrame {
+	limited, ok := src.(*io.LimitedReader)
+	if !ok {
+		return nil
+	}
+	f, ok := limited.R.(*fileFrame)
+	if !ok || f.size() > limited.N {
+		return nil
+	}
+	return f
 }
 
 // A fileFrame is the unsent part of a frame: a header and a range of a file. It keeps its own
@@ -114,6 +131,8 @@ type fileFrame struct {
 	reads *meter.Meter // see chunk.BlockRef
 	bySys int64        // payload bytes sent with sendfile
 }
+
+func (f *fileFrame) size() int64 { return int64(len(f.head)) + f.n }
 
 // Read copies the frame when sendfile cannot be used.
 func (f *fileFrame) Read(p []byte) (int, error) {

@@ -191,7 +191,7 @@ func (r *response) sendData(head, data []byte) error {
 // sendFile writes a frame from a file. Package net/http passes the frame to the connection's
 // ReadFrom, which can use sendfile.
 func (r *response) sendFile() error {
-	want := r.frame.n + int64(len(r.frame.head))
+	want := r.frame.size()
 	send := func() error {
 		n, err := io.Copy(r.w, &r.frame)
 		if err == nil && n != want {
