@@ -112,6 +112,7 @@ func (s *standIn) write(r *http.Request) *httptest.ResponseRecorder {
 	source, _, _ := strings.Cut(r.Header.Get(copySourceHeader), "?")
 	source, _ = url.PathUnescape("/" + strings.TrimPrefix(source, "/")) // a bad escape names no object
 	want := strings.Trim(r.Header.Get(copySourceHeader+"-If-Match"), `"`)
+	r.Header.Del(copySourceHeader + "-If-Match") // gofakes3 does not know the dialect's spelling of ETags
 	switch {
 	case want != "" && want != s.etag(source) && (!isPart || !s.dialect.UnpinnedPartCopies):
 		return preconditionFailed.response()

@@ -34,7 +34,7 @@ func NewStore(dir string, buckets ...string) (*Store, error) {
 			return nil, fmt.Errorf("bucket %q: %w", name, err)
 		}
 	}
-	return &Store{backend: b, handler: unchunk(ifMatch(encodeListings(b, gofakes3.New(b).Server())))}, nil
+	return &Store{backend: b, handler: ifMatch(encodeListings(b, gofakes3.New(b).Server()))}, nil
 }
 
 // ServeHTTP implements http.Handler.
