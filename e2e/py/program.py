@@ -24,6 +24,7 @@ from concurrent.futures import ThreadPoolExecutor
 from multiprocessing.connection import Connection
 
 PR_SET_CHILD_SUBREAPER = 36
+SYS_PIDFD_OPEN = 434
 MAX_WORKERS = 5
 MAX_DESCRIPTORS = 6
 ADDRESS = f"\0program-{os.getpid()}"
@@ -162,7 +163,9 @@ class Worker:
     def __init__(self, number, connection):
         self.number = number
         self.connection = connection
-        self.pidfd = os.pidfd_open(connection.recv())
+        self.pid = connection.recv()
+        self.pidfd = ctypes.CDLL(None).syscall(SYS_PIDFD_OPEN, self.pid, 0)  # portable builds lack os.pidfd_open
+        assert self.pidfd >= 0
         self.descriptors = {}
         self.random = random.Random(number)
 
@@ -171,7 +174,7 @@ class Worker:
         self.connection.send(self.random.choice([(name, args), ("in_thread", (name, *args))]))
         if name in ("close", "fsync", "write") and self.random.random() < 0.3:  # a lookup could return EINTR
             time.sleep(self.random.random() / 1000)
-            signal.pidfd_send_signal(self.pidfd, signal.SIGUSR1)
+            os.kill(self.pid, signal.SIGUSR1)
         result = self.connection.recv()
         opened = name in ("open", "redirect") and not isinstance(result, str)
         print("=", result[0] if opened else result, flush=True)
@@ -182,7 +185,7 @@ class Worker:
         if isinstance(how, str):
             self.connection.send((how, ()))
         else:
-            signal.pidfd_send_signal(self.pidfd, how)
+            os.kill(self.pid, how)
         select.select([self.pidfd], [], [])
         os.close(self.pidfd)
         self.connection.close()
