@@ -300,6 +300,9 @@ conformance: e2e-setup | $(S3_SERVERS) $(EMULATORS) ## Test against S3 servers, 
 	$(E2E_GO) -C e2e test -count=1 -tags conformance -timeout 30m -v ./origins
 	$(E2E_GO) -C e2e/kubeletclient test -count=1 -timeout 15m ./...
 
+# Runs the release of Go that the module in $(1) names. Nodes of 0.7 cannot serve peers if Go 1.27 has compiled them.
+own_go = GOTOOLCHAIN=go$$(sed -n 's/^go //p' $(1)/go.mod) go -C $(1)
+
 UPGRADE_FROM = $(shell cat e2e/testdata/upgrade-from)
 EARLIER = $(CURDIR)/bin/earlier
 
@@ -307,7 +310,7 @@ e2e-upgrade: e2e-setup ## Upgrade a cluster of an earlier commit node by node (n
 	rm -rf $(EARLIER) && mkdir -p $(EARLIER)/src
 	git archive -o $(EARLIER)/src.tar $(UPGRADE_FROM)
 	tar -xf $(EARLIER)/src.tar -C $(EARLIER)/src
-	go -C $(EARLIER)/src build -buildvcs=false -ldflags=-s -o $(EARLIER)/ ./cmd/shardwell
+	$(call own_go,$(EARLIER)/src) build -buildvcs=false -ldflags=-s -o $(EARLIER)/ ./cmd/shardwell
 	rm -rf $(EARLIER)/src $(EARLIER)/src.tar
 	E2E_EARLIER_BIN=$(EARLIER)/shardwell $(E2E_GO) -C e2e test -tags upgrade -count=1 -run TestRollingUpgrade .
 
@@ -398,7 +401,7 @@ $(BUILDS)/%/shardwell:
 	rm -rf $(@D) && mkdir -p $(@D)/src
 	git archive -o $(@D)/src.tar $*
 	tar -xf $(@D)/src.tar -C $(@D)/src
-	go -C $(@D)/src build -buildvcs=false -ldflags=-s -o $@ ./cmd/shardwell
+	$(call own_go,$(@D)/src) build -buildvcs=false -ldflags=-s -o $@ ./cmd/shardwell
 	rm -rf $(@D)/src $(@D)/src.tar
 
 BASE_HASH = $(or $(shell git rev-parse -q --verify '$(BASE)^{commit}'),$(error BASE must name a commit))
