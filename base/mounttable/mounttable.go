@@ -18,8 +18,8 @@ import (
 const Self = "/proc/self/mountinfo"
 
 const (
-	// maxFieldBytes keeps a line within the 64 KiB that the parser accepts. Only the mount point, the type,
-	// the source and the options can be long.
+	// maxFieldBytes bounds the memory for a line. Only the mount point, the type, the source and the options can be
+	// long.
 	maxFieldBytes = 15 << 10
 	// rootField is the index of the source path of a bind mount, which any Pod with a subPath controls.
 	rootField = 3
