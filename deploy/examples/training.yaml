@@ -18,14 +18,15 @@ data:
     import torch
     import webdataset as wds
 
-    torch.distributed.init_process_group("nccl")
-    shards = sorted(glob.glob("/data/*.tar"))
-    dataset = wds.WebDataset(shards, shardshuffle=1000, nodesplitter=wds.split_by_node)
-    dataset = dataset.decode("rgb").to_tuple("jpg", "cls").batched(64)
-    loader = torch.utils.data.DataLoader(dataset, batch_size=None, num_workers=8)
-    for epoch in range(10):
-        for images, labels in loader:
-            pass  # the model goes here
+    if __name__ == "__main__":  # the workers import this file
+        torch.distributed.init_process_group("nccl")
+        shards = sorted(glob.glob("/data/*.tar"))
+        dataset = wds.WebDataset(shards, shardshuffle=1000, nodesplitter=wds.split_by_node)
+        dataset = dataset.decode("rgb").to_tuple("jpg", "cls").batched(64)
+        loader = torch.utils.data.DataLoader(dataset, batch_size=None, num_workers=8)
+        for epoch in range(10):
+            for images, labels in loader:
+                pass  # the model goes here
 ---
 apiVersion: batch/v1
 kind: Job
