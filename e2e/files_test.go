@@ -267,10 +267,13 @@ func testPeriodicLog(w writeTest) {
 
 // SEMANTICS D33: A write with O_SYNC, O_DSYNC or RWF_DSYNC stores the file before the write returns.
 func testSynchronousWrites(w writeTest) {
-	err := w.python(`def create(name, flags): return os.open(name, os.O_WRONLY|os.O_CREAT|flags)
+	// Portable builds of Python lack pwritev2, whose last argument here is RWF_DSYNC.
+	err := w.python(`import ctypes
+def create(name, flags): return os.open(name, os.O_WRONLY|os.O_CREAT|flags)
 os.write(create("sync", os.O_SYNC), b"data")
 os.write(create("dsync", os.O_DSYNC), b"data")
-os.pwritev(create("rwf", 0), [b"data"], 0, os.RWF_DSYNC)
+iovec = (ctypes.c_char_p * 2)(b"data", 4)
+ctypes.CDLL(None).pwritev2(create("rwf", 0), iovec, 1, ctypes.c_long(0), 2)
 os.kill(os.getpid(), 9)`)
 	if err == nil {
 		w.Error("the writer was not killed")

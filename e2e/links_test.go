@@ -274,6 +274,9 @@ func testLinkRequests(w writeTest) {
 			minio.PutObjectOptions{UserMetadata: marks})
 		w.ok(err)
 	}
+	// Showing an object that may just have been written expires all earlier responses. Modification times and the
+	// origin's clock are each uncertain by a second.
+	time.Sleep(2500 * time.Millisecond)
 	readOnly := mountOn(w.T, w.c.Nodes[1], bucketURI+w.prefix) + "/"
 	w.c.Origin.Reset()
 	out, err := command(w.T, time.Minute, "find", readOnly, "-printf", "%y")

@@ -33,6 +33,13 @@ def fallocate(fd, size):
     check(libc.fallocate(fd, 0, ctypes.c_int64(0), ctypes.c_int64(size)))
 
 
+def copy_file_range(source, target, size):
+    """Portable builds of Python lack os.copy_file_range."""
+    copied = libc.copy_file_range(source, None, target, None, ctypes.c_size_t(size), 0)
+    check(copied)
+    return copied
+
+
 def describe(path):
     if path.is_symlink():
         return os.readlink(path)
@@ -47,6 +54,7 @@ def evaluate(directory, expression):
     Path("f").write_text("file")
     Path("d/x").write_text("nested")
     names = dict(vars(os), fcntl=fcntl, mmap=mmap, rename2=rename2, fallocate=fallocate, NOREPLACE=1, EXCHANGE=2)
+    names["copy_file_range"] = copy_file_range
     try:
         result = repr(eval(expression, names))
     except OSError as e:
