@@ -45,7 +45,8 @@ func encodePage(p objstore.Page) []byte {
 	b = appendKeys(b, p.Prefixes)
 	b = appendKeys(b, p.Skipped)
 	b = varint.AppendText(b, p.Next)
-	packed := s2.EncodeBetter(nil, b)                      //nolint:staticcheck // stored metadata and peers have pages in this format
+	//nolint:staticcheck // S2 is deprecated, but stored metadata and peers have pages in this format
+	packed := s2.EncodeBetter(nil, b)
 	return append(make([]byte, 0, len(packed)), packed...) // drop spare capacity
 }
 
