@@ -153,6 +153,22 @@ func TestNonOwnerLoadsModelAfterOneWholeShard(t *testing.T) {
 	}
 }
 
+func TestFileOfAnotherRankIsNotLoadedInFull(t *testing.T) {
+	for _, unshared := range []bool{false, true} {
+		g := &Group{Bytes: 1 << 30}
+		defer g.Close()
+		g.Open("config.json", 100, &fakeFile{}).Close()
+		for _, name := range []string{"__2_0.distcp", "__2_1.distcp"} {
+			r := g.Open(name, 4*mib, &fakeFile{fetched: map[int64]bool{}, unshared: unshared})
+			r.Read(0, 4*mib)
+			r.Close()
+		}
+		if g.Open("__1_1.distcp", 4*mib, &fakeFile{unshared: unshared}).LoadsModel() {
+			t.Errorf("unshared=%v: it is fetched whole because the rank has read its own files", unshared)
+		}
+	}
+}
+
 func TestThirdShardIsLoadedInFull(t *testing.T) {
 	g := &Group{Bytes: 1 << 30}
 	defer g.Close()

@@ -68,6 +68,9 @@ func (r *Reader) LoadsModel() bool {
 	if !r.kind.isWeights() || !r.speculates() {
 		return false
 	}
+	if extension(r.name) == ".distcp" {
+		return false // after its own files, a rank opens those of others for a few replicated tensors
+	}
 	conditions := r.conditions()
 	owned := conditions.Owned
 	// With an unshared file, a wrong guess would cost an origin copy for each node.
