@@ -7,12 +7,15 @@ import (
 	"maps"
 	"math"
 	"math/rand/v2"
+	"net/http"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -107,6 +110,41 @@ func monotonicNow() int64 {
 	return now.Nano()
 }
 
+// A replyLoser loses the replies to some writes, and to many deletions of the racers' names.
+type replyLoser struct {
+	mu   sync.Mutex
+	puts map[string][]int64 // by name: when a reply was lost
+}
+
+func (l *replyLoser) fault(r origin.Request) *origin.Fault {
+	odds := 30
+	if r.Method == http.MethodDelete && !isCoordination(r.Key) {
+		odds = 4
+	}
+	if r.Op != origin.OpOther || rand.N(odds) != 0 {
+		return nil
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.puts == nil {
+		l.puts = make(map[string][]int64)
+	}
+	if name := path.Base(r.Key); r.Method == http.MethodPut {
+		l.puts[name] = append(l.puts[name], monotonicNow())
+	}
+	return &origin.Fault{LoseReply: true}
+}
+
+// hasLostCreation reports whether op may have repeated the creation of its name. If a rival has removed the name in
+// between, the origin has no trace of the first request.
+func (l *replyLoser) hasLostCreation(op porcupine.Operation) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	call := op.Input.(raceCall)
+	isDuring := func(at int64) bool { return op.Call < at && at < op.Return }
+	return (call.Call == "make" || call.Call == "close") && slices.ContainsFunc(l.puts[call.Name], isDuring)
+}
+
 // SEMANTICS D45: Of several mounts that create one name with `mkdir` or `O_EXCL`, or that remove one with `unlink`, `rmdir`
 // or `rename`, only one succeeds.
 func TestNodesRace(t *testing.T) {
@@ -135,12 +173,8 @@ func race(t *testing.T, c *cluster.Cluster, seed uint64, root string, flags ...s
 		racers = append(racers, r)
 		return r
 	}
-	c.Origin.SetFault(func(r origin.Request) *origin.Fault {
-		if r.Op == origin.OpOther && rand.N(30) == 0 {
-			return &origin.Fault{LoseReply: true}
-		}
-		return nil
-	})
+	var replies replyLoser
+	c.Origin.SetFault(replies.fault)
 	defer c.Origin.SetFault(nil)
 	for node := range c.Nodes {
 		for _, role := range []string{"names", "locks", "lock-files", "appends"} {
@@ -174,7 +208,7 @@ func race(t *testing.T, c *cluster.Cluster, seed uint64, root string, flags ...s
 			// of a rival for its own.
 			isRepeated := r.node == crashed && op.Call < crashedAt && op.Return > crashedAt && call.Result == "None"
 			repeatedUnlock = repeatedUnlock || (isRepeated && call.Call == "unlock")
-			if isRepeated && r.role == "names" {
+			if (isRepeated || replies.hasLostCreation(op)) && r.role == "names" {
 				call.Result = ""
 				op.Input = call
 				byName[call.Name] = append(byName[call.Name], op)

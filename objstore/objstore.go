@@ -48,6 +48,8 @@ type Info struct {
 	// FileTime, if not 0, is the modification time that a renamed file had, in Unix nanoseconds. ModTime then shows
 	// when the file got this key. A listing omits it.
 	FileTime int64
+	// WriteID, if not 0, tells this object from other writes of the same content. A listing omits it.
+	WriteID uint64
 	// LinkTarget is set if the object is a symbolic link. A listing may omit it; see [LinkBytes].
 	LinkTarget string
 }

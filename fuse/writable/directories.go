@@ -12,6 +12,7 @@ import (
 	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/tree"
@@ -106,6 +107,7 @@ func (f file) remove(ctx context.Context, h *gofuse.InHeader, from remover, isCl
 	if err := f.fs.fence(ctx, h.Pid, nil); err != nil && s.version != "" {
 		return err
 	}
+	target := s.info()
 	if !isClearing || s.version == joinedVersion {
 		e, current, err := f.fs.takeFile(ctx, h, f.node)
 		if err != nil {
@@ -113,13 +115,14 @@ func (f file) remove(ctx context.Context, h *gofuse.InHeader, from remover, isCl
 		}
 		defer e.end()
 		s.adopt(current)
+		target = current
 	}
 	kept, err := f.keepOpen(ctx)
 	if err != nil {
 		return err
 	}
 	err = f.fs.objects.deleteObject(ctx, from, h.NodeId, s, func(w objstore.Namespace) error {
-		return f.fs.objects.unlinkObject(ctx, w, s.info(), h.Pid)
+		return f.fs.objects.unlinkObject(objstore.WithTarget(ctx, target), w, s.info(), h.Pid)
 	})
 	isGone := errors.Is(err, objstore.ErrNotExist)
 	if err != nil && !(isGone && (s.local() || kernel.IsResent(h))) {
@@ -138,18 +141,25 @@ func (d directories) Rmdir(_ <-chan struct{}, h *gofuse.InHeader, name string) g
 		defer func() { d.noteRemoval(h.Pid, began, err) }()
 		isExclusive := !d.isClearing(h)
 		from := d.removerFor(h)
+		removal := ctx
+		var finding errgroup.Group
 		if isExclusive {
 			e, err := d.exclude(ctx, key)
 			if err != nil {
 				return err
 			}
 			defer e.end()
+			finding.Go(func() (err error) {
+				removal, err = d.withMarkerAsTarget(ctx, key+"/")
+				return err
+			})
 		}
-		if err := d.empty(ctx, key, isExclusive && !kernel.IsResent(h)); err != nil {
+		err = d.empty(ctx, key, isExclusive && !kernel.IsResent(h))
+		if err := cmp.Or(err, finding.Wait()); err != nil {
 			return err
 		}
 		err = from(ctx, h.NodeId, func(w objstore.Namespace) error {
-			return w.RemoveDir(ctx, key+"/")
+			return w.RemoveDir(removal, key+"/")
 		})
 		d.announceRemovedDir()
 		if n := d.nodes.find(key); err == nil && n != nil {

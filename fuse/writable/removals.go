@@ -96,6 +96,19 @@ func (c *core) takeFile(ctx context.Context, h *gofuse.InHeader, n *node) (exclu
 	return exclusion{}, objstore.Info{}, err
 }
 
+// withMarkerAsTarget returns the context for removing the marker that dir has now; see [objstore.WithTarget].
+func (c *core) withMarkerAsTarget(ctx context.Context, dir string) (context.Context, error) {
+	if !c.cfg.Bucket.IsObjectStore() || c.cfg.Backend.DecidesRemovals() {
+		return ctx, nil
+	}
+	marker, err := c.objects.findObject(ctx, dir)
+	if errors.Is(err, objstore.ErrPermission) { // a policy may allow only the deletion
+		return ctx, nil
+	}
+	marker.Key = dir
+	return objstore.WithTarget(ctx, marker.Info), err
+}
+
 // remains describes what a listing has found in a directory besides its entries.
 type remains struct {
 	exists     bool     // the listing had any key

@@ -111,6 +111,7 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 		return err
 	}
 	defer e.end()
+	ctx = objstore.WithTarget(ctx, current)
 	mayBeUploaded := r.cfg.writeBehind() != Immediate // which changes its tag
 	isOutdated := !mayBeUploaded && !r.cfg.sameVersion(current.ETag, old.version)
 	if !old.Dirty && (isOutdated || old.version == joinedVersion) {

@@ -147,6 +147,7 @@ func complete(info objstore.Info, marks map[string]string) (objstore.Info, error
 	}
 	info.LinkTarget = writer.LinkTarget(info.Size, marks[writer.LinkMark])
 	info.FileTime = writer.FileTime(marks[writer.FileTimeMark])
+	info.WriteID = writer.WriteID(marks[writer.WriteIDMark])
 	made, err := time.Parse(time.RFC3339Nano, marks[writer.MadeMark])
 	if err == nil {
 		info.ModTime = made.UTC()

@@ -105,6 +105,7 @@ func (s *Store) parseInfo(key string, x *exchange) (objstore.Info, error) {
 	info := objstore.Info{Key: key, Size: object.Size, ETag: tag, ModTime: object.LastModified.UTC()}
 	info.LinkTarget = writer.LinkTarget(info.Size, x.header.Get(metadataPrefix+writer.LinkMark))
 	info.FileTime = writer.FileTime(x.header.Get(metadataPrefix + writer.FileTimeMark))
+	info.WriteID = writer.WriteID(x.header.Get(metadataPrefix + writer.WriteIDMark))
 	made, err := time.Parse(time.RFC3339Nano, x.header.Get(metadataPrefix+writer.MadeMark))
 	if err == nil {
 		info.ModTime = made.UTC()

@@ -85,7 +85,7 @@ func (w *Writer) ClearArrival(ctx context.Context, dir string, guard objstore.Gu
 	if err != nil {
 		return err
 	}
-	copies := slices.DeleteFunc(objects, func(o Object) bool { return !copyIDForm.MatchString(o.User[writeIDMark]) })
+	copies := slices.DeleteFunc(objects, func(o Object) bool { return !copyIDForm.MatchString(o.User[WriteIDMark]) })
 	err = ForEach(ctx, copies, func(ctx context.Context, o Object) error {
 		if err := guard(ctx); err != nil {
 			return err

@@ -24,7 +24,7 @@ func (w *Writer) SwapLease(ctx context.Context, key string, data []byte, previou
 
 // ClaimDir implements [objstore.Namespace]. The claim's ID becomes the write ID of the directory's marker.
 func (w *Writer) ClaimDir(ctx context.Context, dir string, claim objstore.Claim) error {
-	marks := map[string]string{MadeMark: formatTime(time.Now()), writeIDMark: claim.ID}
+	marks := map[string]string{MadeMark: formatTime(time.Now()), WriteIDMark: claim.ID}
 	c := Write{Key: dir, Metadata: Metadata{User: marks}}
 	return w.change(ctx, dir, func(ctx context.Context) error {
 		ctx, unanswered := watchAttempts(ctx)
@@ -37,7 +37,7 @@ func (w *Writer) ClaimDir(ctx context.Context, dir string, claim objstore.Claim)
 		switch {
 		case statErr != nil:
 			return asConflict(statErr)
-		case current.User[writeIDMark] == claim.ID:
+		case current.User[WriteIDMark] == claim.ID:
 			return nil
 		}
 		return err

@@ -63,8 +63,8 @@ func (w *Writer) copy(ctx context.Context, c Write, from objstore.Info, checkFir
 // copyID returns the write ID of a copy of src. It derives from the source, so a repeated copy looks
 // like a retry after a lost response.
 func copyID(src Object) string {
-	written, _, _ := strings.Cut(src.User[writeIDMark], "-") // keeps the order for the next rename
-	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", src.Key, src.ETag, src.User[writeIDMark]))
+	written, _, _ := strings.Cut(src.User[WriteIDMark], "-") // keeps the order for the next rename
+	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", src.Key, src.ETag, src.User[WriteIDMark]))
 	return fmt.Sprintf("%.16s-%x", written, sum[:16])
 }
 
@@ -87,7 +87,10 @@ func (w *Writer) MoveDir(ctx context.Context, from, to string, guard objstore.Gu
 	if err := objstore.CheckArrived(infosOf(listed)); err != nil {
 		return nil, err
 	}
-	if err := w.hide(ctx, to); err != nil {
+	var hiding errgroup.Group
+	hiding.Go(func() error { return w.hide(ctx, to) })
+	markers, err := w.statMarkers(ctx, dirs)
+	if err := cmp.Or(hiding.Wait(), err); err != nil {
 		return nil, err
 	}
 	sources := slices.DeleteFunc(slices.Clone(listed), func(o Object) bool { return objstore.IsTransient(o.Key) })
@@ -130,15 +133,16 @@ func (w *Writer) MoveDir(ctx context.Context, from, to string, guard objstore.Gu
 		return nil, err
 	}
 	for _, stage := range slices.Backward(stages) {
-		err := ForEach(ctx, stage, func(ctx context.Context, i int) error {
-			return w.Delete(ctx, sources[i].Key, sources[i].ETag)
-		})
+		err := ForEach(ctx, stage, func(ctx context.Context, i int) error { return w.deleteSeen(ctx, sources[i].Info) })
 		if err != nil {
 			return nil, err
 		}
 	}
+	removeDir := func(ctx context.Context, dir string) error {
+		return w.RemoveDir(objstore.WithTarget(ctx, markers[dir]), dir)
+	}
 	for _, level := range slices.Backward(byDepth(dirs)) {
-		if err := ForEach(ctx, level, w.RemoveDir); err != nil {
+		if err := ForEach(ctx, level, removeDir); err != nil {
 			return nil, err
 		}
 	}
@@ -234,7 +238,7 @@ func (w *Writer) list(ctx context.Context, dir string) (sources []Object, dirs [
 // object's time can be the start of its upload, which can precede the writes that it had to wait for.
 func sortByAge(sources []Object) {
 	slices.SortFunc(sources, func(a, b Object) int {
-		return cmp.Or(a.ModTime.Compare(b.ModTime), cmp.Compare(a.User[writeIDMark], b.User[writeIDMark]))
+		return cmp.Or(a.ModTime.Compare(b.ModTime), cmp.Compare(a.User[WriteIDMark], b.User[WriteIDMark]))
 	})
 	marked := slices.DeleteFunc(slices.Clone(sources), func(src Object) bool { return src.User[positionMark] == "" })
 	slices.SortStableFunc(marked, func(a, b Object) int {

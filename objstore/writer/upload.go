@@ -199,7 +199,7 @@ func (w *Writer) putPartsOnce(
 // error is [ErrSpoiled].
 func (w *Writer) Complete(ctx context.Context, key, token, previous string) (objstore.Info, error) {
 	t, err := w.parseToken(key, token)
-	if err == nil && (len(t.Parts) == 0 || t.Marks[writeIDMark] == "") {
+	if err == nil && (len(t.Parts) == 0 || t.Marks[WriteIDMark] == "") {
 		err = fmt.Errorf("%w: the upload is not sealed", objstore.ErrInvalid)
 	}
 	if err != nil {

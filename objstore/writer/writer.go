@@ -18,7 +18,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"sync/atomic"
 	"time"
 
 	"github.com/shardwell/shardwell/base/budget"
@@ -29,7 +28,8 @@ import (
 // Marks are the entries that a Writer adds to [Metadata.User]. Their names have no separators, because Azure allows no
 // hyphen and some proxies drop headers with an underscore.
 const (
-	writeIDMark  = "shardwellwrite"
+	// WriteIDMark is the user metadata key for a text that tells one write of an object from the others.
+	WriteIDMark  = "shardwellwrite"
 	positionMark = "shardwellposition" // the one given to [Writer.At], in 16 hexadecimal digits
 	// MadeMark is the user metadata key for a time, in RFC 3339 format, that overrides the store's own timestamp. It
 	// holds a directory's creation time or the time given to [Writer.At]. The store's timestamp may be rounded to
@@ -45,38 +45,6 @@ type Config struct {
 	Stats    *objstore.WriteStats
 	Budget   *budget.Budget // for Load
 	MaxParts int            // limits the concurrent parts of one upload; values below 32 count as 32
-}
-
-// Do implements [objstore.Gate] and counts the retries.
-func (c Config) Do(ctx context.Context, key string, attempt func() error) error {
-	var last error
-	counted := func() error {
-		if last != nil {
-			c.Stats.Retries.Add(1)
-			noteRetry(ctx, last)
-		}
-		last = attempt()
-		return last
-	}
-	if c.Gate == nil {
-		return objstore.Repeat(ctx, c.Timeout, counted)
-	}
-	return c.Gate.Do(ctx, key, counted)
-}
-
-type unansweredKey struct{}
-
-// watchAttempts returns a context whose requests set the flag if they repeat an attempt that may have taken effect.
-func watchAttempts(ctx context.Context) (context.Context, *atomic.Bool) {
-	unanswered := new(atomic.Bool)
-	return context.WithValue(ctx, unansweredKey{}, unanswered), unanswered
-}
-
-func noteRetry(ctx context.Context, cause error) {
-	unanswered, ok := ctx.Value(unansweredKey{}).(*atomic.Bool)
-	if ok && !errors.Is(cause, objstore.ErrThrottled) {
-		unanswered.Store(true)
-	}
 }
 
 // WaitN implements [objstore.Gate].
@@ -117,7 +85,7 @@ func newWriteID() string { return fmt.Sprintf("%016x-%s", time.Now().UnixNano(),
 func (w *Writer) mark(m Metadata, writeID string) Metadata {
 	user := make(map[string]string)
 	maps.Copy(user, m.User)
-	user[writeIDMark] = writeID
+	user[WriteIDMark] = writeID
 	delete(user, positionMark)
 	maps.Copy(user, w.marks)
 	m.User = user
@@ -168,7 +136,7 @@ func (w *Writer) create(
 // confirm looks for the version that c has created, given the outcome of its last request.
 func (w *Writer) confirm(ctx context.Context, c Write, etag string, err error) (objstore.Info, error) {
 	current, statErr := w.bucket.Stat(ctx, c.Key)
-	hasWriteID := statErr == nil && current.User[writeIDMark] == c.User[writeIDMark]
+	hasWriteID := statErr == nil && current.User[WriteIDMark] == c.User[WriteIDMark]
 	lacksETag := err != nil || etag == "" // Ceph omits it from some responses
 	err = asConflict(err)
 	switch {
@@ -232,21 +200,6 @@ func (w *Writer) put(ctx context.Context, c Write, content io.ReaderAt) (objstor
 	return info, err
 }
 
-// Delete implements [objstore.Writer].
-func (w *Writer) Delete(ctx context.Context, key, version string) error {
-	return w.change(ctx, key, func(ctx context.Context) error {
-		err := w.bucket.Delete(ctx, key, version)
-		if errors.Is(err, objstore.ErrChanged) { // a missing object can also fail the condition
-			_, statErr := w.bucket.Stat(ctx, key)
-			err = cmp.Or(statErr, err)
-		}
-		if errors.Is(err, objstore.ErrNotExist) {
-			return nil
-		}
-		return err
-	})
-}
-
 // MakeDir implements [objstore.Writer] with an empty marker object.
 func (w *Writer) MakeDir(ctx context.Context, dir string) error {
 	return w.MakeDirAt(ctx, dir, time.Now())
@@ -255,14 +208,11 @@ func (w *Writer) MakeDir(ctx context.Context, dir string) error {
 // MakeDirAt implements [objstore.DirDater]. If the directory's marker object exists, MakeDirAt may leave it and its
 // time unchanged. Every node of a job creates the same directory, and GCS can replace an object only once per second.
 func (w *Writer) MakeDirAt(ctx context.Context, dir string, made time.Time) error {
-	c := Write{Key: dir, MayReplace: true, Metadata: Metadata{User: map[string]string{MadeMark: formatTime(made)}}}
-	return w.putEmpty(ctx, c)
+	marks := map[string]string{MadeMark: formatTime(made), WriteIDMark: newWriteID()}
+	return w.putEmpty(ctx, Write{Key: dir, MayReplace: true, Metadata: Metadata{User: marks}})
 }
 
 func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339Nano) }
-
-// RemoveDir implements [objstore.Writer].
-func (w *Writer) RemoveDir(ctx context.Context, dir string) error { return w.Delete(ctx, dir, "") }
 
 // Load implements [objstore.Register].
 func (w *Writer) Load(ctx context.Context, key, known string, limit int64) (data []byte, version string, err error) {

@@ -84,6 +84,7 @@ type Info struct {
 	ModTimeUnixNano  int64                  `protobuf:"varint,4,opt,name=mod_time_unix_nano,json=modTimeUnixNano,proto3" json:"mod_time_unix_nano,omitempty"`    // 0 when the origin gave none
 	LinkTarget       []byte                 `protobuf:"bytes,5,opt,name=link_target,json=linkTarget,proto3" json:"link_target,omitempty"`                        // of a symbolic link
 	FileTimeUnixNano int64                  `protobuf:"varint,6,opt,name=file_time_unix_nano,json=fileTimeUnixNano,proto3" json:"file_time_unix_nano,omitempty"` // of a renamed file, or 0
+	WriteId          uint64                 `protobuf:"fixed64,7,opt,name=write_id,json=writeId,proto3" json:"write_id,omitempty"`                               // 0 if unknown
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -156,6 +157,13 @@ func (x *Info) GetLinkTarget() []byte {
 func (x *Info) GetFileTimeUnixNano() int64 {
 	if x != nil {
 		return x.FileTimeUnixNano
+	}
+	return 0
+}
+
+func (x *Info) GetWriteId() uint64 {
+	if x != nil {
+		return x.WriteId
 	}
 	return 0
 }
@@ -805,7 +813,7 @@ const file_peer_proto_rawDesc = "" +
 	"peer.proto\x12\x11shardwell.peer.v1\"4\n" +
 	"\x06Bucket\x12\x16\n" +
 	"\x06origin\x18\x01 \x01(\tR\x06origin\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\xbd\x01\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xd8\x01\n" +
 	"\x04Info\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x03R\x04size\x12\x12\n" +
@@ -813,7 +821,8 @@ const file_peer_proto_rawDesc = "" +
 	"\x12mod_time_unix_nano\x18\x04 \x01(\x03R\x0fmodTimeUnixNano\x12\x1f\n" +
 	"\vlink_target\x18\x05 \x01(\fR\n" +
 	"linkTarget\x12-\n" +
-	"\x13file_time_unix_nano\x18\x06 \x01(\x03R\x10fileTimeUnixNano\"P\n" +
+	"\x13file_time_unix_nano\x18\x06 \x01(\x03R\x10fileTimeUnixNano\x12\x19\n" +
+	"\bwrite_id\x18\a \x01(\x06R\awriteId\"P\n" +
 	"\bErrorAge\x12\x1b\n" +
 	"\tage_nanos\x18\x01 \x01(\x03R\bageNanos\x12'\n" +
 	"\x0forigin_requests\x18\x02 \x01(\x03R\x0eoriginRequests\"\xcb\x01\n" +

@@ -1,0 +1,83 @@
+package writer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"sync"
+
+	"github.com/cespare/xxhash/v2"
+
+	"github.com/shardwell/shardwell/objstore"
+)
+
+// WriteID decodes the value of a [WriteIDMark] to an [objstore.Info.WriteID].
+func WriteID(mark string) uint64 {
+	if mark == "" {
+		return 0
+	}
+	return xxhash.Sum64String(mark)
+}
+
+// Delete implements [objstore.Writer].
+func (w *Writer) Delete(ctx context.Context, key, version string) error {
+	return w.change(ctx, key, func(ctx context.Context) error {
+		err := w.bucket.Delete(w.sparingSuccessors(ctx, key), key, version)
+		if errors.Is(err, objstore.ErrChanged) { // a missing object can also fail the condition
+			_, statErr := w.bucket.Stat(ctx, key)
+			err = cmp.Or(statErr, err)
+		}
+		if errors.Is(err, objstore.ErrNotExist) {
+			return nil
+		}
+		return err
+	})
+}
+
+// RemoveDir implements [objstore.Writer].
+func (w *Writer) RemoveDir(ctx context.Context, dir string) error { return w.Delete(ctx, dir, "") }
+
+// sparingSuccessors returns the context for a deletion of key; see [objstore.WithTarget].
+func (w *Writer) sparingSuccessors(ctx context.Context, key string) context.Context {
+	seen, ok := objstore.TargetOf(ctx, key)
+	if !ok {
+		return ctx
+	}
+	return checkRepeats(ctx, key, func(ctx context.Context) error {
+		current, err := w.bucket.Stat(ctx, key)
+		isSame := sameETag(current.ETag, seen.ETag) && (seen.WriteID == 0 || seen.WriteID == current.WriteID)
+		switch {
+		case errors.Is(err, objstore.ErrPermission): // a policy may allow only the deletion
+			return nil
+		case err == nil && !isSame:
+			return objstore.ErrNotExist
+		}
+		return err
+	})
+}
+
+// deleteSeen deletes the object that seen describes.
+func (w *Writer) deleteSeen(ctx context.Context, seen objstore.Info) error {
+	return w.Delete(objstore.WithTarget(ctx, seen), seen.Key, seen.ETag)
+}
+
+// statMarkers describes the markers of directories, which need not exist. It omits those that it may not read.
+func (w *Writer) statMarkers(ctx context.Context, dirs []string) (map[string]objstore.Info, error) {
+	var mu sync.Mutex
+	markers := make(map[string]objstore.Info, len(dirs))
+	err := ForEach(ctx, dirs, func(ctx context.Context, dir string) error {
+		marker, err := w.bucket.Stat(ctx, dir)
+		switch {
+		case errors.Is(err, objstore.ErrPermission):
+			return nil
+		case err != nil && !errors.Is(err, objstore.ErrNotExist):
+			return w.fail(objstore.OpHead, dir, err)
+		}
+		marker.Key = dir
+		mu.Lock()
+		defer mu.Unlock()
+		markers[dir] = marker.Info
+		return nil
+	})
+	return markers, err
+}
