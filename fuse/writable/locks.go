@@ -24,7 +24,7 @@ const (
 )
 
 // A locker serves flock and fcntl. It decides between the processes of this mount itself, and takes a lease for all
-// their locks on a file. See "Locks" in docs/design/writes.md.
+// their locks on a file. See "Leases" in docs/design/writes.md.
 type locker struct{ *core }
 
 // A blocked is the error for a lock that another process on this mount has.
