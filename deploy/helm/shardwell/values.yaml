@@ -58,7 +58,7 @@ config:
   minFree: 20%
   # If true, volumes with their own credentials can use data that `shardwell warm` loaded. Volumes
   # with the node's identity then send one HEAD per file and minute, and cannot open files during
-  # an origin outage, even pinned ones. See docs/guides/credentials.md.
+  # an origin outage, even pinned ones. See docs/guides/shared-cluster.md.
   shareWithTenants: false
   # While the store is down, volumes with their own credentials may reopen the files that the store
   # allowed them to read at most this long ago, such as 6h. A revocation cannot take effect during
