@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"os"
 	"path"
@@ -56,6 +57,7 @@ type download struct {
 	*os.File
 	g            *getter
 	size, copied int64
+	checksum     uint32 // of the bytes copied
 	object       objects.Entry
 }
 
@@ -80,6 +82,7 @@ func (i *download) rewind() error {
 		return nil
 	}
 	i.g.bytes.Add(-i.copied)
+	i.checksum = 0
 	if _, err := i.Seek(0, io.SeekStart); err != nil {
 		return err
 	}
@@ -88,6 +91,7 @@ func (i *download) rewind() error {
 
 func (i *download) write(p []byte) error {
 	n, err := i.Write(p)
+	i.checksum = crc32.Update(i.checksum, castagnoli, p[:n])
 	i.copied += int64(n)
 	i.g.bytes.Add(int64(n))
 	i.g.space.release(int64(n))
@@ -108,7 +112,7 @@ func (i *download) publish(part, to, uri string) error {
 	if err := i.g.root.Rename(part, to); err != nil {
 		return err
 	}
-	writeRecord(int(i.Fd()), uri, i.object)
+	writeRecord(int(i.Fd()), uri, i.object, i.checksum)
 	return nil
 }
 

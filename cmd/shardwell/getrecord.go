@@ -5,7 +5,10 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
+	"hash/crc32"
+	"io"
 	"os"
+	"sync"
 	"syscall"
 	"time"
 
@@ -17,15 +20,26 @@ import (
 // get leaves a record on each file that it copies, so that a later get can skip the file. The record is an extended
 // attribute with a hash of the object's version and of the file's attributes, followed by a bound on the file's change
 // time. Any later write, chmod or rename exceeds that bound. A file without a valid record is copied again.
+//
+// Times miss two changes: a write through a mapping on tmpfs, and the loss of unflushed data in a crash. The record
+// therefore ends with a hash of the boot ID and the content's checksum, which decides on tmpfs and after a reboot.
 const (
 	recordXattr     = "user.shardwell.get"
 	recordHashBytes = 16 // small enough for the inode
-	recordBytes     = recordHashBytes + 8
+	recordBytes     = recordHashBytes + 8 + 4 + 4
 	// recordSlack allows for the change that the record itself makes.
 	recordSlack = 2 * time.Millisecond
 	// recordAttempts bounds the tries to stay within it.
 	recordAttempts = 8
 )
+
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// bootHash is 0 if the boot ID is unknown.
+var bootHash = sync.OnceValue(func() uint32 {
+	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	return crc32.Checksum(id, castagnoli)
+})
 
 func recordHash(uri string, e objects.Entry, file *unix.Stat_t) []byte {
 	text := fmt.Appendf(nil, "%q %q %d %d %d %d", uri, e.Version, e.Size, file.Ino, file.Size, file.Mtim.Nano())
@@ -33,9 +47,9 @@ func recordHash(uri string, e objects.Entry, file *unix.Stat_t) []byte {
 	return sum[:recordHashBytes]
 }
 
-// writeRecord notes that the open file fd holds the version e of uri. It does nothing if the file system has no
-// extended attributes.
-func writeRecord(fd int, uri string, e objects.Entry) {
+// writeRecord notes that the open file fd holds the version e of uri, which has the given checksum. It does nothing if
+// the file system has no extended attributes.
+func writeRecord(fd int, uri string, e objects.Entry, checksum uint32) {
 	var bound int64
 	for range recordAttempts {
 		var file unix.Stat_t
@@ -44,6 +58,8 @@ func writeRecord(fd int, uri string, e objects.Entry) {
 		}
 		bound = file.Ctim.Nano() + int64(recordSlack)
 		record := binary.BigEndian.AppendUint64(recordHash(uri, e, &file), uint64(bound))
+		record = binary.BigEndian.AppendUint32(record, bootHash())
+		record = binary.BigEndian.AppendUint32(record, checksum)
 		if unix.Fsetxattr(fd, recordXattr, record, 0) != nil {
 			return
 		}
@@ -68,5 +84,21 @@ func isCopyOf(root *os.Root, name, uri string, e objects.Entry) bool {
 		return false
 	}
 	bound := int64(binary.BigEndian.Uint64(record[recordHashBytes:]))
-	return bytes.Equal(record[:recordHashBytes], recordHash(uri, e, &file)) && file.Ctim.Nano() <= bound
+	if !bytes.Equal(record[:recordHashBytes], recordHash(uri, e, &file)) || file.Ctim.Nano() > bound {
+		return false
+	}
+	boot := binary.BigEndian.Uint32(record[recordHashBytes+8:])
+	isThisBoot := boot != 0 && boot == bootHash()
+	var fs unix.Statfs_t
+	if isThisBoot && unix.Fstatfs(int(f.Fd()), &fs) == nil && fs.Type != unix.TMPFS_MAGIC {
+		return true
+	}
+	sum := crc32.New(castagnoli)
+	if _, err := io.Copy(sum, f); err != nil || sum.Sum32() != binary.BigEndian.Uint32(record[recordHashBytes+12:]) {
+		return false
+	}
+	if !isThisBoot {
+		writeRecord(int(f.Fd()), uri, e, sum.Sum32())
+	}
+	return true
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"maps"
 	"math/rand/v2"
@@ -148,5 +149,57 @@ func TestGetOfADeepListing(t *testing.T) {
 	g := &getter{from: s, s: streams{err: io.Discard}}
 	if err := g.all(t.Context(), "s3://b/d", t.TempDir()); err != nil || s.lists.Load() != 1 || g.files.Load() != 3 {
 		t.Errorf("%d listings for %d files: %v", s.lists.Load(), g.files.Load(), err)
+	}
+}
+
+// Where times can miss a change, the checksum decides.
+func TestGetComparesContentOnTmpfsAndAfterReboot(t *testing.T) {
+	inMemory, err := os.MkdirTemp("/dev/shm", "get") //nolint:usetesting // it must be on tmpfs
+	if err != nil {
+		inMemory = t.TempDir()
+	}
+	defer os.RemoveAll(inMemory)
+	thisBoot := bootHash
+	defer func() { bootHash = thisBoot }()
+	s := versionedSource{fakeSource: fakeSource{"d/changed": "AAAA", "d/kept": "CCCC"}, lists: new(atomic.Int64)}
+	for dir, change := range map[string]func(*os.File) error{
+		inMemory: func(f *os.File) error {
+			data, err := unix.Mmap(int(f.Fd()), 0, 4, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+			if err != nil {
+				return err
+			}
+			copy(data, strings.ToLower(string(data))) // reads first
+			return unix.Munmap(data)
+		},
+		t.TempDir(): func(f *os.File) error { // a crash keeps the record, and loses the data
+			_, err := f.Write(make([]byte, 4))
+			writeRecord(int(f.Fd()), "s3://b/d/changed", objects.Entry{Size: 4, Version: "AAAA"},
+				crc32.Checksum([]byte("AAAA"), castagnoli))
+			bootHash = func() uint32 { return thisBoot() + 1 }
+			return err
+		},
+	} {
+		bootHash = thisBoot
+		get := func() int64 {
+			g := &getter{from: s, s: streams{err: io.Discard}}
+			if err := g.all(t.Context(), "s3://b/d", dir); err != nil {
+				t.Fatal(err)
+			}
+			return g.files.Load()
+		}
+		get()
+		time.Sleep(20 * time.Millisecond) // two ticks of the clock of file times
+		f, err := os.OpenFile(dir+"/changed", os.O_RDWR, 0)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := errors.Join(change(f), f.Close()); err != nil {
+			t.Fatal(err)
+		}
+		copied := get()
+		hasXattrs := unix.Setxattr(dir, "user.test", []byte{1}, 0) == nil
+		if got, err := os.ReadFile(dir + "/changed"); string(got) != "AAAA" || (hasXattrs && copied != 1) {
+			t.Errorf("%s has %q, %v, after %d files were copied", dir, got, err, copied)
+		}
 	}
 }
