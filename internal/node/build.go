@@ -378,6 +378,8 @@ func (n *Node) buildMounts(keeper *mount.Keeper) error {
 		Table:     n.cluster.Ring.History().Current,
 		Joined:    n.cluster.Joined(),
 		Available: n.cluster.peers.Health().Available,
+
+		AllAnnounce: n.cluster.SupportsStamps, // both came with one release
 	})
 	n.writes = &write.Service{
 		Notices:   notices,

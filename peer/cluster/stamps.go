@@ -23,6 +23,9 @@ func (v *View) StampsSince() time.Time {
 // StampsMayBegin reports whether all members support stamps, and none has begun to use them.
 func (v *View) StampsMayBegin() bool { return v.stampsSince.Load() == StampsNotBegun }
 
+// SupportsStamps reports whether all members support stamps.
+func (v *View) SupportsStamps() bool { return v.stampsSince.Load() != 0 }
+
 // StampsChanged returns a channel that receives a value after the result of StampsSince has changed.
 func (v *View) StampsChanged() <-chan struct{} { return v.stampsChanged }
 
