@@ -13,6 +13,7 @@ import (
 
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/process"
+	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -97,7 +98,10 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 	case old.Failed || (lost && writer == caller && !old.Dirty):
 		return errDiscarded // the object lacks data that the caller wrote
 	case isInTransit:
-		err = file{src, r.core}.commitInTransit(ctx)
+		staged := src.staged
+		staged.IsInTransit = true
+		defer func() { staged.IsInTransit = false }()
+		err = file{src, r.core}.commit(ctx)
 		old = r.nodes.state(src)
 	case old.Dirty && old.Joinable && old.version != "": // other mounts may have appended to the old name
 		err = file{src, r.core}.commit(ctx)
@@ -158,15 +162,8 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 func (r renamer) transit(s state) (Populator, bool) {
 	populator, ok := r.cfg.Backend.(Populator)
 	isStreamed := s.mayStream() && !s.Joinable && r.cfg.Bucket.IsObjectStore() && r.cfg.writeBehind() == Immediate
-	return populator, ok && isStreamed && s.Dirty && s.version == "" && s.Size >= minCopiedBytes
-}
-
-// commitInTransit is like commit, but does not cache the file.
-func (f file) commitInTransit(ctx context.Context) error {
-	staged := f.staged
-	staged.IsInTransit = true
-	defer func() { staged.IsInTransit = false }()
-	return f.commit(ctx)
+	isLargeAndNew := s.Dirty && s.version == "" && s.Size >= minCopiedBytes
+	return populator, ok && isStreamed && isLargeAndNew && populator.MayDelete()
 }
 
 // storeAs replaces target with the content of src. It leaves in target the version that it has replaced.
@@ -197,7 +194,12 @@ func (r renamer) storeAs(
 	}
 	return r.objects.replace(ctx, target, rule, func() (objstore.Info, error) {
 		defer func() { move = r.moveObject }() // after a conflict, the source may have changed too
-		return move(ctx, h, old.info(), *target)
+		info, err := move(ctx, h, old.info(), *target)
+		isRefused := errors.Is(err, objstore.ErrPermission) || errors.Is(err, objstore.ErrInvalid)
+		if isRefused && info.ETag == "" && src.staged != nil && src.staged.IsInTransit { // the copy was only a shortcut
+			return r.resend(ctx, h, src.staged, old.info(), *target)
+		}
+		return info, err
 	})
 }
 
@@ -212,12 +214,19 @@ func (r renamer) isWorthResending(s state) bool {
 // resendObject is like moveObject, but uploads the content again if it can read it.
 func (r renamer) resendObject(
 	ctx context.Context, h *gofuse.InHeader, source, target objstore.Info,
-) (info objstore.Info, err error) {
+) (objstore.Info, error) {
 	content, err := r.objects.download(ctx, source)
 	if err != nil {
 		return r.moveObject(ctx, h, source, target)
 	}
 	defer content.Close()
+	return r.resend(ctx, h, content, source, target)
+}
+
+// resend replaces target with content, and deletes source.
+func (r renamer) resend(
+	ctx context.Context, h *gofuse.InHeader, content *staging.File, source, target objstore.Info,
+) (info objstore.Info, err error) {
 	err = r.objects.removeFrom(ctx, h.NodeId, func(w objstore.Namespace) error {
 		info, err = r.cfg.Backend.Store(ctx, content, target.Key, target.ETag)
 		if err != nil {

@@ -80,6 +80,8 @@ type Streamer interface {
 type Populator interface {
 	// Populate caches the object info, which has the content of f.
 	Populate(ctx context.Context, f *staging.File, info objstore.Info)
+	// MayDelete reports whether the origin allows deletions, without which a file's first name would stay.
+	MayDelete() bool
 }
 
 // A Cluster connects a mount to the mounts of the same bucket on all nodes. See "Lookups" in

@@ -199,6 +199,8 @@ func (s *Service) direct(m *mount.Mount) *direct.Backend {
 		Area:     s.Area,
 		Origins:  s.origins(m),
 		Cache:    s.Cache,
+
+		DeniesDeletion: m.Capabilities().DeniesDeletion(),
 	}
 }
 

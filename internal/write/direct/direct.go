@@ -30,8 +30,8 @@ type Cache interface {
 	Drop(chunk.Object)
 }
 
-// A Backend stores the changes of one mount. All fields except Prefix and Tenant are required and must not change
-// after the first call. It is safe for concurrent use.
+// A Backend stores the changes of one mount. All fields except Prefix, Tenant and DeniesDeletion are required and must
+// not change after the first call. It is safe for concurrent use.
 type Backend struct {
 	Bucket   objstore.Bucket
 	Prefix   string                // the mounted prefix
@@ -40,6 +40,8 @@ type Backend struct {
 	Area     *staging.Area
 	Origins  Origins
 	Cache    Cache
+
+	DeniesDeletion bool // see [objstore.Capabilities.DeniesDeletion]
 }
 
 var (
@@ -98,6 +100,9 @@ func (b *Backend) Populate(ctx context.Context, f *staging.File, info objstore.I
 		b.Cache.Populate(ctx, b.Bucket.Object(info), content)
 	}
 }
+
+// MayDelete implements [writable.Populator].
+func (b *Backend) MayDelete() bool { return !b.DeniesDeletion }
 
 // Moved implements [writable.Backend].
 func (b *Backend) Moved(ctx context.Context, m objstore.Moved) {
