@@ -2,66 +2,144 @@ package e2e_test
 
 import (
 	"errors"
+	"fmt"
+	"maps"
 	"net/http"
 	"os"
+	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 
 	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/origin"
+	"github.com/shardwell/shardwell/objstore"
 )
 
-// testRepeatedDeletion checks that a removal whose request gets no reply deletes its own object, and no later one.
-func testRepeatedDeletion(t *testing.T, c *cluster.Cluster) {
-	makeFile := func(path string) error { return os.WriteFile(path, []byte("the same each time"), 0o644) }
+// A removalCase removes a name, and then makes it again with the same content.
+type removalCase struct {
+	create, remove func(path string) error
+	key            string
+}
+
+// A removal whose request has an unknown outcome deletes its own object, and no later one.
+func TestRepeatedDeletion(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 2})
+	makeFile := func(path string) error { return os.WriteFile(path, nil, 0o644) }
 	makeDir := func(path string) error { return os.Mkdir(path, 0o755) }
 	rename := func(path string) error { return os.Rename(path, path+".moved") }
-	for name, test := range map[string]struct {
-		create, remove func(string) error
-		key            string
-	}{
+	for name, test := range map[string]removalCase{
 		"unlink":     {makeFile, os.Remove, "name"},
 		"rename":     {makeFile, rename, "name"},
 		"rmdir":      {makeDir, os.Remove, "name/"},
 		"rename-dir": {makeDir, rename, "name/"},
 	} {
-		t.Run(name+"-with-effect", func(t *testing.T) {
-			w := newWriteTest(t, c)
-			w.ok(test.create(w.b + "name"))
-			var requests atomic.Int64
-			c.Origin.SetFault(func(r origin.Request) *origin.Fault {
-				isFirst := r.Method == http.MethodDelete && requests.Load() == 0
-				if r.Key != w.prefix+test.key || (!isFirst && requests.Load() == 0) {
-					return nil
-				}
-				switch requests.Add(1) {
-				case 1:
-					return &origin.Fault{LoseReply: true}
-				case 2: // the remover's next request
-					if err := test.create(w.b + "name"); err != nil {
-						t.Error(err)
-					}
-				}
-				return nil
+		for fault, hasLostReply := range map[string]bool{"lost": true, "unavailable": false} {
+			t.Run(name+"-"+fault, func(t *testing.T) {
+				w := newWriteTest(t, c)
+				w.ok(test.create(w.b + "name"))
+				test.sparesSuccessor(w, hasLostReply)
 			})
-			w.ok(test.remove(w.a + "name"))
-			if _, err := os.Stat(w.b + "name"); err != nil || requests.Load() < 2 {
-				t.Errorf("the name that the other node has made again, after %d requests: %v", requests.Load(), err)
-			}
+		}
+		t.Run(name+"-foreign", func(t *testing.T) {
+			w := newWriteTest(t, c)
+			w.put(test.key, "")
+			test.sparesSuccessor(w, true)
 		})
-		t.Run(name+"-without-effect", func(t *testing.T) {
-			w := newWriteTest(t, c)
-			w.ok(test.create(w.b + "name"))
-			var deletions atomic.Int64
+		t.Run(name+"-without-effect", func(t *testing.T) { test.repeatsRequest(newWriteTest(t, c)) })
+	}
+	t.Run("outdated-listing", func(t *testing.T) { testClearingRepeatsRequests(newWriteTest(t, c)) })
+}
+
+// sparesSuccessor lets the first deletion take effect, but either loses its reply, or answers 503 as a proxy can.
+func (test removalCase) sparesSuccessor(w writeTest, hasLostReply bool) {
+	var requests atomic.Int64
+	w.c.Origin.SetFault(func(r origin.Request) *origin.Fault {
+		if r.Key != w.prefix+test.key || (r.Method != http.MethodDelete && requests.Load() == 0) {
+			return nil
+		}
+		var err error
+		var fault *origin.Fault
+		switch n := requests.Add(1); {
+		case n == 1 && hasLostReply:
+			fault = &origin.Fault{LoseReply: true}
+		case n == 1:
+			err = errors.Join(w.c.Origin.Delete(w.Context(), bucket, r.Key), test.create(w.b+"name"))
+			fault = &origin.Fault{Status: http.StatusServiceUnavailable, Code: "ServiceUnavailable"}
+		case n == 2 && hasLostReply: // the remover's next request
+			err = test.create(w.b + "name")
+		}
+		if err != nil {
+			w.Error(err)
+		}
+		return fault
+	})
+	w.ok(test.remove(w.a + "name"))
+	if _, err := os.Stat(w.b + "name"); err != nil || requests.Load() < 2 {
+		w.Errorf("the name that the other node has made again, after %d requests: %v", requests.Load(), err)
+	}
+}
+
+func (test removalCase) repeatsRequest(w writeTest) {
+	w.ok(test.create(w.b + "name"))
+	var deletions atomic.Int64
+	w.c.Origin.SetFault(func(r origin.Request) *origin.Fault {
+		if r.Method == http.MethodDelete && r.Key == w.prefix+test.key && deletions.Add(1) <= 2 {
+			return &origin.Fault{Reset: true}
+		}
+		return nil
+	})
+	w.ok(test.remove(w.a + "name"))
+	if _, err := os.Stat(w.b + "name"); !errors.Is(err, os.ErrNotExist) || deletions.Load() != 3 {
+		w.Errorf("the removed name, after %d deletions: %v", deletions.Load(), err)
+	}
+}
+
+// testClearingRepeatsRequests removes files that the mount knows only in an earlier version.
+func testClearingRepeatsRequests(w writeTest) {
+	w.ok(os.Mkdir(w.a+"d", 0o755))
+	for i := range 12 {
+		w.save(fmt.Sprint(w.a, "d/", i), "first")
+		w.save(fmt.Sprint(w.b, "d/", i), "second")
+	}
+	var failed sync.Map
+	w.c.Origin.SetFault(func(r origin.Request) *origin.Fault {
+		if r.Method != http.MethodDelete || isCoordination(r.Key) {
+			return nil
+		}
+		if _, hasFailed := failed.LoadOrStore(r.Key, true); hasFailed {
+			return nil
+		}
+		return &origin.Fault{Status: http.StatusInternalServerError}
+	})
+	w.ok(w.shell("sleep 2.5; find d -type f -delete"))
+	if left, err := os.ReadDir(w.b + "d"); err != nil || len(left) > 0 {
+		w.Errorf("the directory still has %v, %v", left, err)
+	}
+}
+
+// Renaming a large open file, as safetensors does, needs no permission to copy or delete.
+func TestRenameOpenFileWithFewPermissions(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 2})
+	content := randomText(4 * objstore.MinPartBytes)
+	for name, isDenied := range map[string]func(origin.Request) bool{
+		"copy":   func(r origin.Request) bool { return r.Copy && strings.HasSuffix(r.Key, "/model") },
+		"delete": func(r origin.Request) bool { return r.Method == http.MethodDelete && !r.Part },
+	} {
+		t.Run(name, func(t *testing.T) {
 			c.Origin.SetFault(func(r origin.Request) *origin.Fault {
-				if r.Method == http.MethodDelete && r.Key == w.prefix+test.key && deletions.Add(1) <= 2 {
-					return &origin.Fault{Reset: true}
+				if isDenied(r) {
+					return &origin.Fault{Status: http.StatusForbidden}
 				}
 				return nil
 			})
-			w.ok(test.remove(w.a + "name"))
-			if _, err := os.Stat(w.b + "name"); !errors.Is(err, os.ErrNotExist) || deletions.Load() != 3 {
-				t.Errorf("the removed name, after %d deletions: %v", deletions.Load(), err)
+			w := newWriteTest(t, c)
+			f, err := os.Create(w.a + ".tmp")
+			w.ok(err)
+			_, err = f.WriteString(content)
+			w.ok(errors.Join(err, os.Rename(w.a+".tmp", w.a+"model"), f.Close()))
+			if got := w.contents(w.b); !maps.Equal(got, map[string]string{"./": "", "model": content}) {
+				w.Errorf("the other mount has %.20q", got)
 			}
 		})
 	}

@@ -42,7 +42,6 @@ func TestSharedWrites(t *testing.T) {
 	}
 	t.Run("renamed-open", func(t *testing.T) { testOpenFileIsSentOnce(newWriteTest(t, c)) })
 	t.Run("exit", func(t *testing.T) { testExitWaitsForStore(newWriteTest(t, c)) })
-	t.Run("lost-deletion", func(t *testing.T) { testRepeatedDeletion(t, c) })
 	t.Run("restart", func(t *testing.T) { testLocksSurviveRestart(newWriteTest(t, c)) })
 	t.Run("interrupted-lock", func(t *testing.T) { testInterruptedLockShowsCurrentContent(newWriteTest(t, c)) })
 }

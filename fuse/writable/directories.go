@@ -107,7 +107,7 @@ func (f file) remove(ctx context.Context, h *gofuse.InHeader, from remover, isCl
 	if err := f.fs.fence(ctx, h.Pid, nil); err != nil && s.version != "" {
 		return err
 	}
-	target := s.info()
+	removal := ctx // without a target while clearing, when the known version may be outdated
 	if !isClearing || s.version == joinedVersion {
 		e, current, err := f.fs.takeFile(ctx, h, f.node)
 		if err != nil {
@@ -115,14 +115,14 @@ func (f file) remove(ctx context.Context, h *gofuse.InHeader, from remover, isCl
 		}
 		defer e.end()
 		s.adopt(current)
-		target = current
+		removal = objstore.WithTarget(ctx, current)
 	}
 	kept, err := f.keepOpen(ctx)
 	if err != nil {
 		return err
 	}
 	err = f.fs.objects.deleteObject(ctx, from, h.NodeId, s, func(w objstore.Namespace) error {
-		return f.fs.objects.unlinkObject(objstore.WithTarget(ctx, target), w, s.info(), h.Pid)
+		return f.fs.objects.unlinkObject(removal, w, s.info(), h.Pid)
 	})
 	isGone := errors.Is(err, objstore.ErrNotExist)
 	if err != nil && !(isGone && (s.local() || kernel.IsResent(h))) {

@@ -19,6 +19,7 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/cloud"
+	"github.com/shardwell/shardwell/objstore/writer"
 )
 
 var keys = map[string]cloud.Key{"gs": tokenKey, "az": accountKey}
@@ -207,6 +208,7 @@ func TestPresignedURLs(t *testing.T) {
 		signedHead, err := tenant.PresignHead(t.Context(), name, time.Minute)
 		check(t, err)
 		want := objstore.Info{Key: name, Size: 10, ETag: "7", ModTime: time.Unix(1e9, 0).UTC()}
+		want.WriteID = writer.WriteID("")
 		if info, err := holder(signedHead).Head(t.Context(), name); info != want || err != nil {
 			t.Errorf("%s: head: %+v, %v", scheme, info, err)
 		}

@@ -19,7 +19,7 @@ func (c Config) Do(ctx context.Context, key string, attempt func() error) error 
 	counted := func() error {
 		if last != nil {
 			c.Stats.Retries.Add(1)
-			isUnanswered = isUnanswered || !errors.Is(last, objstore.ErrThrottled)
+			isUnanswered = isUnanswered || mayHaveActed(last)
 		}
 		last = nil
 		if isUnanswered {
@@ -35,6 +35,13 @@ func (c Config) Do(ctx context.Context, key string, attempt func() error) error 
 		return objstore.Repeat(ctx, c.Timeout, counted)
 	}
 	return c.Gate.Do(ctx, key, counted)
+}
+
+// mayHaveActed reports whether a request that has failed with a transient error may have taken effect. A proxy can
+// report that the origin is unavailable after it has forwarded the request.
+func mayHaveActed(err error) bool {
+	throttled, ok := errors.AsType[*objstore.ThrottledError](err)
+	return !errors.Is(err, objstore.ErrThrottled) || (ok && throttled.Unavailable)
 }
 
 type unansweredKey struct{}

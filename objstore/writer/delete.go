@@ -11,13 +11,8 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// WriteID decodes the value of a [WriteIDMark] to an [objstore.Info.WriteID].
-func WriteID(mark string) uint64 {
-	if mark == "" {
-		return 0
-	}
-	return xxhash.Sum64String(mark)
-}
+// WriteID converts the value of a [WriteIDMark] to an [objstore.Info.WriteID]. The lack of a mark has an ID too.
+func WriteID(mark string) uint64 { return xxhash.Sum64String(mark) }
 
 // Delete implements [objstore.Writer].
 func (w *Writer) Delete(ctx context.Context, key, version string) error {
@@ -54,11 +49,6 @@ func (w *Writer) sparingSuccessors(ctx context.Context, key string) context.Cont
 		}
 		return err
 	})
-}
-
-// deleteSeen deletes the object that seen describes.
-func (w *Writer) deleteSeen(ctx context.Context, seen objstore.Info) error {
-	return w.Delete(objstore.WithTarget(ctx, seen), seen.Key, seen.ETag)
 }
 
 // statMarkers describes the markers of directories, which need not exist. It omits those that it may not read.

@@ -133,7 +133,9 @@ func (w *Writer) MoveDir(ctx context.Context, from, to string, guard objstore.Gu
 		return nil, err
 	}
 	for _, stage := range slices.Backward(stages) {
-		err := ForEach(ctx, stage, func(ctx context.Context, i int) error { return w.deleteSeen(ctx, sources[i].Info) })
+		err := ForEach(ctx, stage, func(ctx context.Context, i int) error {
+			return w.Delete(objstore.WithTarget(ctx, sources[i].Info), sources[i].Key, sources[i].ETag)
+		})
 		if err != nil {
 			return nil, err
 		}

@@ -208,8 +208,8 @@ func (w *Writer) MakeDir(ctx context.Context, dir string) error {
 // MakeDirAt implements [objstore.DirDater]. If the directory's marker object exists, MakeDirAt may leave it and its
 // time unchanged. Every node of a job creates the same directory, and GCS can replace an object only once per second.
 func (w *Writer) MakeDirAt(ctx context.Context, dir string, made time.Time) error {
-	marks := map[string]string{MadeMark: formatTime(made), WriteIDMark: newWriteID()}
-	return w.putEmpty(ctx, Write{Key: dir, MayReplace: true, Metadata: Metadata{User: marks}})
+	c := Write{Key: dir, MayReplace: true, Metadata: Metadata{User: map[string]string{MadeMark: formatTime(made)}}}
+	return w.putEmpty(ctx, c)
 }
 
 func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339Nano) }
