@@ -131,6 +131,19 @@ func TestDistantRequestsMatchBoto3UnlessTheLinkIsSlow(t *testing.T) {
 	wantBetween(t, "the requests at 1 MB/s", s.distantRequests(), 2, 6)
 }
 
+// limitRoundTrips
+func TestALongerPathGetsMoreRequestsAtTheSameRate(t *testing.T) {
+	requests := func(roundTrip time.Duration, rate float64) int64 {
+		s := newSimulation()
+		s.SetPath(s.now, objstore.Path{RoundTrip: roundTrip})
+		s.respond(chunk.RouteOrigin, steady(32, 20e6)...)
+		s.meanRate = rate / blockBytes
+		return s.distantRequests()
+	}
+	wantBetween(t, "the requests at 100 MB/s and 90 ms", requests(90*ms, 100e6), 14, 20)
+	wantBetween(t, "the requests at 100 MB/s and 150 ms", requests(150*ms, 100e6), 24, 40)
+}
+
 // maxBodyTime, maxChunkTime, maxSplit
 func TestRequestsShrinkOnlyForSlowResponses(t *testing.T) {
 	for rate, want := range map[float64]int64{15e6: 8 << 20, 7.5e6: 2 << 20, 0.1e6: 1 << 20} {
