@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io"
 	"os"
 	"path"
@@ -18,6 +17,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/internal/objects"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // A spaceTracker counts the disk space that unfinished files still need. The zero value is ready to
@@ -91,7 +91,7 @@ func (i *download) rewind() error {
 
 func (i *download) write(p []byte) error {
 	n, err := i.Write(p)
-	i.checksum = crc32.Update(i.checksum, castagnoli, p[:n])
+	i.checksum = chunk.ExtendChecksum(i.checksum, p[:n])
 	i.copied += int64(n)
 	i.g.bytes.Add(int64(n))
 	i.g.space.release(int64(n))

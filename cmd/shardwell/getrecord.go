@@ -5,8 +5,6 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
-	"hash/crc32"
-	"io"
 	"os"
 	"sync"
 	"syscall"
@@ -15,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/internal/objects"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // get leaves a record on each file that it copies, so that a later get can skip the file. The record is an extended
@@ -26,19 +25,19 @@ import (
 const (
 	recordXattr     = "user.shardwell.get"
 	recordHashBytes = 16 // small enough for the inode
-	recordBytes     = recordHashBytes + 8 + 4 + 4
+	recordBootAt    = recordHashBytes + 8
+	recordSumAt     = recordBootAt + 4
+	recordBytes     = recordSumAt + 4
 	// recordSlack allows for the change that the record itself makes.
 	recordSlack = 2 * time.Millisecond
 	// recordAttempts bounds the tries to stay within it.
 	recordAttempts = 8
 )
 
-var castagnoli = crc32.MakeTable(crc32.Castagnoli)
-
 // bootHash is 0 if the boot ID is unknown.
 var bootHash = sync.OnceValue(func() uint32 {
 	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
-	return crc32.Checksum(id, castagnoli)
+	return chunk.Checksum(id)
 })
 
 func recordHash(uri string, e objects.Entry, file *unix.Stat_t) []byte {
@@ -87,18 +86,21 @@ func isCopyOf(root *os.Root, name, uri string, e objects.Entry) bool {
 	if !bytes.Equal(record[:recordHashBytes], recordHash(uri, e, &file)) || file.Ctim.Nano() > bound {
 		return false
 	}
-	boot := binary.BigEndian.Uint32(record[recordHashBytes+8:])
+	boot := binary.BigEndian.Uint32(record[recordBootAt:])
 	isThisBoot := boot != 0 && boot == bootHash()
 	var fs unix.Statfs_t
-	if isThisBoot && unix.Fstatfs(int(f.Fd()), &fs) == nil && fs.Type != unix.TMPFS_MAGIC {
+	timesShowWrites := unix.Fstatfs(int(f.Fd()), &fs) == nil && fs.Type != unix.TMPFS_MAGIC
+	if isThisBoot && timesShowWrites {
 		return true
 	}
-	sum := crc32.New(castagnoli)
-	if _, err := io.Copy(sum, f); err != nil || sum.Sum32() != binary.BigEndian.Uint32(record[recordHashBytes+12:]) {
+	sum, err := chunk.ChecksumAt(f, 0, file.Size)
+	var after unix.Stat_t
+	wasStable := unix.Fstat(int(f.Fd()), &after) == nil && after.Ctim == file.Ctim
+	if err != nil || !wasStable || sum != binary.BigEndian.Uint32(record[recordSumAt:]) {
 		return false
 	}
-	if !isThisBoot {
-		writeRecord(int(f.Fd()), uri, e, sum.Sum32())
+	if !isThisBoot { // so that the next get need not read the file
+		writeRecord(int(f.Fd()), uri, e, sum)
 	}
 	return true
 }

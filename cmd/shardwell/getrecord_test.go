@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io"
 	"maps"
 	"math/rand/v2"
@@ -19,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/internal/objects"
+	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
 // A versionedSource is a fakeSource whose versions are the contents. If isDeep is set, it lists whole trees.
@@ -174,7 +174,7 @@ func TestGetComparesContentOnTmpfsAndAfterReboot(t *testing.T) {
 		t.TempDir(): func(f *os.File) error { // a crash keeps the record, and loses the data
 			_, err := f.Write(make([]byte, 4))
 			writeRecord(int(f.Fd()), "s3://b/d/changed", objects.Entry{Size: 4, Version: "AAAA"},
-				crc32.Checksum([]byte("AAAA"), castagnoli))
+				chunk.Checksum([]byte("AAAA")))
 			bootHash = func() uint32 { return thisBoot() + 1 }
 			return err
 		},
