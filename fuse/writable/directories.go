@@ -107,7 +107,7 @@ func (f file) remove(ctx context.Context, h *gofuse.InHeader, from remover, isCl
 	if err := f.fs.fence(ctx, h.Pid, nil); err != nil && s.version != "" {
 		return err
 	}
-	removal := ctx // without a target while clearing, when the known version may be outdated
+	removal := ctx // rm -r skips takeFile, and the version that it knows may be too old to serve as the target
 	if !isClearing || s.version == joinedVersion {
 		e, current, err := f.fs.takeFile(ctx, h, f.node)
 		if err != nil {
