@@ -49,6 +49,13 @@ func TestRepeatedDeletion(t *testing.T) {
 		t.Run(name+"-without-effect", func(t *testing.T) { test.repeatsRequest(newWriteTest(t, c)) })
 	}
 	t.Run("outdated-listing", func(t *testing.T) { testClearingRepeatsRequests(newWriteTest(t, c)) })
+	for name, test := range map[string]clearingCase{
+		"same-content":  {"echo first > %s", "echo first > %s", "find d -mindepth 1 -delete"},
+		"other-content": {"echo first > %s", "echo second > %s", "rm -r d"},
+		"directories":   {"mkdir %s", "mkdir %s", "rm -r d"},
+	} {
+		t.Run("clearing-"+name, func(t *testing.T) { test.sparesSuccessors(newWriteTest(t, c)) })
+	}
 }
 
 // sparesSuccessor lets the first deletion take effect, but either loses its reply, or answers 503 as a proxy can.
@@ -92,6 +99,37 @@ func (test removalCase) repeatsRequest(w writeTest) {
 	w.ok(test.remove(w.a + "name"))
 	if _, err := os.Stat(w.b + "name"); !errors.Is(err, os.ErrNotExist) || deletions.Load() != 3 {
 		w.Errorf("the removed name, after %d deletions: %v", deletions.Load(), err)
+	}
+}
+
+// A clearingCase has the commands that create a name, create it again, and remove all names in the directory d.
+type clearingCase struct{ create, recreate, clear string }
+
+// sparesSuccessors lets the other node make each name again between a deletion and its failure.
+func (test clearingCase) sparesSuccessors(w writeTest) {
+	const names = 12
+	w.ok(os.Mkdir(w.a+"d", 0o755))
+	for i := range names {
+		w.ok(w.shell(fmt.Sprintf(test.create, fmt.Sprint("d/", i))))
+	}
+	var failed sync.Map
+	w.c.Origin.SetFault(func(r origin.Request) *origin.Fault {
+		name := strings.TrimSuffix(strings.TrimPrefix(r.Key, w.prefix), "/")
+		if r.Method != http.MethodDelete || isCoordination(r.Key) || name == "d" {
+			return nil
+		}
+		if _, hasFailed := failed.LoadOrStore(r.Key, true); hasFailed {
+			return nil
+		}
+		err := errors.Join(w.c.Origin.Delete(w.Context(), bucket, r.Key), w.shell(fmt.Sprintf(test.recreate, w.b+name)))
+		if err != nil {
+			w.Error(err)
+		}
+		return &origin.Fault{Status: http.StatusInternalServerError}
+	})
+	w.Log(w.shell(test.clear)) // it may report the names that stay
+	if left, err := os.ReadDir(w.b + "d"); err != nil || len(left) != names {
+		w.Errorf("of the %d names that the other node has made again, the directory has %v, %v", names, left, err)
 	}
 }
 

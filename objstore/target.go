@@ -7,6 +7,8 @@ type targetKey struct{}
 // WithTarget returns a context in which a deletion of seen.Key is meant for the object that seen describes, or for none
 // if it has no version tag. If the outcome of a request is unknown, the deletion is repeated only while the key has
 // that object. Otherwise the repetition could delete a file that was saved after the first request had succeeded.
+//
+// seen may come from a listing. The deletion then fails if it cannot tell whether the key still has that object.
 func WithTarget(ctx context.Context, seen Info) context.Context {
 	return context.WithValue(ctx, targetKey{}, seen)
 }

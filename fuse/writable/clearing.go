@@ -7,6 +7,7 @@ import (
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
+	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -34,6 +35,14 @@ func (c clearing) isUnderWay() bool {
 func (d directories) isClearing(h *gofuse.InHeader) bool {
 	c, _ := d.clearings.Peek(h.Pid)
 	return c.isUnderWay() && d.listings.isOpen(h.NodeId)
+}
+
+// entryToClear returns the entry of name in the listing that the caller is clearing, or else the zero entry.
+func (d directories) entryToClear(h *gofuse.InHeader, name string) tree.Entry {
+	if !d.isClearing(h) {
+		return tree.Entry{}
+	}
+	return d.listings.peek(h.NodeId, name)
 }
 
 // removerFor returns the fastest way in which the caller can remove an entry.

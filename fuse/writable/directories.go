@@ -84,7 +84,7 @@ func (d directories) Unlink(_ <-chan struct{}, h *gofuse.InHeader, name string) 
 			return syscall.ENOENT
 		}
 		began := time.Now()
-		isClearing := d.isClearing(h)
+		listed := d.entryToClear(h, name)
 		n.unlinks.Add(1)
 		n.content.Lock()
 		n.unlinks.Add(-1)
@@ -93,36 +93,36 @@ func (d directories) Unlink(_ <-chan struct{}, h *gofuse.InHeader, name string) 
 			return ctx.Err()
 		}
 		d.listings.take(h.NodeId, name)
-		err := file{n, d.core}.remove(ctx, h, d.removerFor(h), isClearing)
+		err := file{n, d.core}.remove(ctx, h, d.removerFor(h), listed)
 		d.announce(key)
 		d.noteRemoval(h.Pid, began, err)
 		return err
 	})
 }
 
-// remove deletes the object of the file, and takes the name from its node.
-func (f file) remove(ctx context.Context, h *gofuse.InHeader, from remover, isClearing bool) error {
+// remove deletes the object of the file, and takes the name from its node. listed is the result of entryToClear.
+func (f file) remove(ctx context.Context, h *gofuse.InHeader, from remover, listed tree.Entry) error {
 	_ = f.settle(ctx) // an outdated version fails the deletion
 	s := f.current()
 	if err := f.fs.fence(ctx, h.Pid, nil); err != nil && s.version != "" {
 		return err
 	}
-	removal := ctx // rm -r skips takeFile, and the version that it knows may be too old to serve as the target
-	if !isClearing || s.version == joinedVersion {
+	target := objstore.Info{Key: s.key, ETag: cmp.Or(listed.ETag, s.version), ModTime: listed.ModTime}
+	if listed.Kind != tree.File || s.version == joinedVersion {
 		e, current, err := f.fs.takeFile(ctx, h, f.node)
 		if err != nil {
 			return err
 		}
 		defer e.end()
 		s.adopt(current)
-		removal = objstore.WithTarget(ctx, current)
+		target = current
 	}
 	kept, err := f.keepOpen(ctx)
 	if err != nil {
 		return err
 	}
 	err = f.fs.objects.deleteObject(ctx, from, h.NodeId, s, func(w objstore.Namespace) error {
-		return f.fs.objects.unlinkObject(removal, w, s.info(), h.Pid)
+		return f.fs.objects.unlinkObject(objstore.WithTarget(ctx, target), w, s.info(), h.Pid)
 	})
 	isGone := errors.Is(err, objstore.ErrNotExist)
 	if err != nil && !(isGone && (s.local() || kernel.IsResent(h))) {
@@ -141,19 +141,19 @@ func (d directories) Rmdir(_ <-chan struct{}, h *gofuse.InHeader, name string) g
 		defer func() { d.noteRemoval(h.Pid, began, err) }()
 		isExclusive := !d.isClearing(h)
 		from := d.removerFor(h)
-		removal := ctx
-		var finding errgroup.Group
 		if isExclusive {
 			e, err := d.exclude(ctx, key)
 			if err != nil {
 				return err
 			}
 			defer e.end()
-			finding.Go(func() (err error) {
-				removal, err = d.withMarkerAsTarget(ctx, key+"/")
-				return err
-			})
 		}
+		var removal context.Context
+		var finding errgroup.Group
+		finding.Go(func() (err error) {
+			removal, err = d.withMarkerAsTarget(ctx, key+"/")
+			return err
+		})
 		err = d.empty(ctx, key, isExclusive && !kernel.IsResent(h))
 		if err := cmp.Or(err, finding.Wait()); err != nil {
 			return err

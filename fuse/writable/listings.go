@@ -114,12 +114,15 @@ func search(list []listed, name string) (int, bool) {
 	return i, i < len(list) && list[i].Name == name
 }
 
-// hasDir reports whether the latest open listing of dir has a subdirectory called name.
-func (l *listings) hasDir(dir uint64, name string) bool {
+// peek returns the entry of name in the latest open listing of dir, or else the zero entry.
+func (l *listings) peek(dir uint64, name string) tree.Entry {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	e := l.find(dir, name)
-	return e != nil && e.Kind == tree.Dir
+	if e == nil {
+		return tree.Entry{}
+	}
+	return e.Entry
 }
 
 // take returns the entry of a stored file in the latest open listing of dir, at most once.

@@ -134,7 +134,7 @@ func (r resolver) queryOrigin(
 
 // restatFor is like origin.restat, but also begins the listing that a clearing thread will need next.
 func (r resolver) restatFor(ctx context.Context, h *gofuse.InHeader, key string, known state) (entry, error) {
-	if known.ID == 0 && r.listings.hasDir(h.NodeId, path.Base(key)) {
+	if known.ID == 0 && r.listings.peek(h.NodeId, path.Base(key)).Kind == tree.Dir {
 		if o, ok := r.enter(ctx, h.Pid, key+"/"); ok {
 			return o.statDir(ctx, key, true)
 		}

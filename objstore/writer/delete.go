@@ -5,9 +5,11 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"time"
 
 	"github.com/cespare/xxhash/v2"
 
+	"github.com/shardwell/shardwell/base/reword"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -38,17 +40,41 @@ func (w *Writer) sparingSuccessors(ctx context.Context, key string) context.Cont
 	if !ok {
 		return ctx
 	}
+	began := time.Now()
 	return checkRepeats(ctx, key, func(ctx context.Context) error {
 		current, err := w.bucket.Stat(ctx, key)
-		isSame := sameETag(current.ETag, seen.ETag) && (seen.WriteID == 0 || seen.WriteID == current.WriteID)
 		switch {
 		case errors.Is(err, objstore.ErrPermission): // a policy may allow only the deletion
 			return nil
-		case err == nil && !isSame:
-			return objstore.ErrNotExist
+		case err != nil:
+			return err
 		}
-		return err
+		return checkTarget(seen, current, began)
 	})
+}
+
+var errUnknownTarget = reword.Error(objstore.ErrInvalid,
+	"the outcome of the deletion is unknown, and the object may have been saved since: delete it again if it is unwanted")
+
+// checkTarget returns nil if current is the object that a deletion meant when it began, and [objstore.ErrNotExist] if
+// it is a later one.
+func checkTarget(seen objstore.Info, current Object, began time.Time) error {
+	looksSame := sameETag(current.ETag, seen.ETag) && current.ModTime.Sub(seen.ModTime) < timeResolution
+	if seen.WriteID != 0 || seen.ETag == "" {
+		if looksSame && seen.WriteID == current.WriteID {
+			return nil
+		}
+		return objstore.ErrNotExist
+	}
+	// A listing has no write IDs, and can be outdated. Its entry and the object's age must therefore agree.
+	isOlder := writtenBy(current).Before(began)
+	switch {
+	case looksSame && isOlder:
+		return nil
+	case !looksSame && !isOlder:
+		return objstore.ErrNotExist
+	}
+	return errUnknownTarget
 }
 
 // statMarkers describes the markers of directories, which need not exist. It omits those that it may not read.
