@@ -182,6 +182,7 @@ func (n *Node) buildOrigins() (err error) {
 func (n *Node) buildRetention() error {
 	history := n.cluster.Ring.History()
 	n.overlay = replicated.NewOverlay(n.rpc, history.Current)
+	n.overlay.IsStandalone = len(n.cfg.Join) == 0 && n.cfg.SecretFile == "" && !n.cfg.Insecure
 	n.cluster.peers.Health().Slow.Share(n.overlay, history.Current)
 	n.policy = &dataset.Policy{
 		Self: n.id,

@@ -34,7 +34,7 @@ func (m *Map[K, V]) Save() {
 	m.savedAt = time.Now()
 	saved := m.encoded()
 	m.mu.Lock()
-	saved.Solitary = m.solitary
+	saved.Solitary = new(m.solitary)
 	m.mu.Unlock()
 	data, err := proto.Marshal(saved)
 	if err == nil {
@@ -70,7 +70,7 @@ func (m *Map[K, V]) load() error {
 			m.store(e)
 		}
 	}
-	m.solitary = saved.GetSolitary()
+	m.solitary = saved.GetSolitary() || (saved.Solitary == nil && m.overlay.IsStandalone)
 	m.unsaved.Store(false)
 	return nil
 }

@@ -177,7 +177,7 @@ type Entries struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Time          *timestamppb.Timestamp `protobuf:"bytes,1,opt,name=time,proto3" json:"time,omitempty"` // on the writer's clock, to translate expiry times
 	Entries       []*Entry               `protobuf:"bytes,2,rep,name=entries,proto3" json:"entries,omitempty"`
-	Solitary      bool                   `protobuf:"varint,3,opt,name=solitary,proto3" json:"solitary,omitempty"` // on disk: the writer belongs to no cluster
+	Solitary      *bool                  `protobuf:"varint,3,opt,name=solitary,proto3,oneof" json:"solitary,omitempty"` // on disk: the writer belongs to no cluster
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -227,8 +227,8 @@ func (x *Entries) GetEntries() []*Entry {
 }
 
 func (x *Entries) GetSolitary() bool {
-	if x != nil {
-		return x.Solitary
+	if x != nil && x.Solitary != nil {
+		return *x.Solitary
 	}
 	return false
 }
@@ -313,11 +313,12 @@ const file_peer_replicated_replicatedpb_replicated_proto_rawDesc = "" +
 	"\aentries\x18\x04 \x01(\v2 .shardwell.replicated.v1.EntriesR\aentries\"\x0e\n" +
 	"\fPushResponse\"\x1f\n" +
 	"\vPullRequest\x12\x10\n" +
-	"\x03map\x18\x01 \x01(\tR\x03map\"\x8f\x01\n" +
+	"\x03map\x18\x01 \x01(\tR\x03map\"\xa1\x01\n" +
 	"\aEntries\x12.\n" +
 	"\x04time\x18\x01 \x01(\v2\x1a.google.protobuf.TimestampR\x04time\x128\n" +
-	"\aentries\x18\x02 \x03(\v2\x1e.shardwell.replicated.v1.EntryR\aentries\x12\x1a\n" +
-	"\bsolitary\x18\x03 \x01(\bR\bsolitary\"\xae\x01\n" +
+	"\aentries\x18\x02 \x03(\v2\x1e.shardwell.replicated.v1.EntryR\aentries\x12\x1f\n" +
+	"\bsolitary\x18\x03 \x01(\bH\x00R\bsolitary\x88\x01\x01B\v\n" +
+	"\t_solitary\"\xae\x01\n" +
 	"\x05Entry\x12(\n" +
 	"\x04item\x18\x01 \x01(\v2\x14.google.protobuf.AnyR\x04item\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x03R\aversion\x12+\n" +
@@ -373,6 +374,7 @@ func file_peer_replicated_replicatedpb_replicated_proto_init() {
 	if File_peer_replicated_replicatedpb_replicated_proto != nil {
 		return
 	}
+	file_peer_replicated_replicatedpb_replicated_proto_msgTypes[3].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
