@@ -49,6 +49,7 @@ func TestRepeatedDeletion(t *testing.T) {
 		t.Run(name+"-without-effect", func(t *testing.T) { test.repeatsRequest(newWriteTest(t, c)) })
 	}
 	t.Run("outdated-listing", func(t *testing.T) { testClearingRepeatsRequests(newWriteTest(t, c)) })
+	t.Run("saved-since-listing", func(t *testing.T) { testClearingRepeatsRequestForOwnSave(newWriteTest(t, c)) })
 	for name, test := range map[string]clearingCase{
 		"same-content":  {"echo first > %s", "echo first > %s", "find d -mindepth 1 -delete"},
 		"other-content": {"echo first > %s", "echo second > %s", "rm -r d"},
@@ -140,6 +141,21 @@ func testClearingRepeatsRequests(w writeTest) {
 		w.save(fmt.Sprint(w.a, "d/", i), "first")
 		w.save(fmt.Sprint(w.b, "d/", i), "second")
 	}
+	w.clearDespiteFailures("sleep 2.5; find d -type f -delete")
+}
+
+// testClearingRepeatsRequestForOwnSave removes a file that the mount has saved since it listed the directory.
+func testClearingRepeatsRequestForOwnSave(w writeTest) {
+	w.saveMany("d", 12)
+	w.clearDespiteFailures(`python3 -c 'import os
+listing = os.open("d", os.O_RDONLY)
+names = os.listdir(listing)
+with open("d/" + names[-1], "w") as f: f.write("newer")
+for name in names: os.unlink(name, dir_fd=listing)'`)
+}
+
+// clearDespiteFailures runs a script that must empty the directory d, while the first deletion of each key fails.
+func (w writeTest) clearDespiteFailures(script string) {
 	var failed sync.Map
 	w.c.Origin.SetFault(func(r origin.Request) *origin.Fault {
 		if r.Method != http.MethodDelete || isCoordination(r.Key) {
@@ -150,7 +166,7 @@ func testClearingRepeatsRequests(w writeTest) {
 		}
 		return &origin.Fault{Status: http.StatusInternalServerError}
 	})
-	w.ok(w.shell("sleep 2.5; find d -type f -delete"))
+	w.ok(w.shell(script))
 	if left, err := os.ReadDir(w.b + "d"); err != nil || len(left) > 0 {
 		w.Errorf("the directory still has %v, %v", left, err)
 	}

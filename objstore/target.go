@@ -8,7 +8,7 @@ type targetKey struct{}
 // if it has no version tag. If the outcome of a request is unknown, the deletion is repeated only while the key has
 // that object. Otherwise the repetition could delete a file that was saved after the first request had succeeded.
 //
-// seen may come from a listing. The deletion then fails if it cannot tell whether the key still has that object.
+// seen may come from a listing. The deletion then fails if the key has an object that may be another one.
 func WithTarget(ctx context.Context, seen Info) context.Context {
 	return context.WithValue(ctx, targetKey{}, seen)
 }

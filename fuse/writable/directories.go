@@ -108,7 +108,8 @@ func (f file) remove(ctx context.Context, h *gofuse.InHeader, from remover, list
 		return err
 	}
 	target := objstore.Info{Key: s.key, ETag: cmp.Or(listed.ETag, s.version), ModTime: listed.ModTime}
-	if listed.Kind != tree.File || s.version == joinedVersion {
+	isAsListed := listed.Kind == tree.File && f.fs.cfg.sameVersion(s.version, target.ETag)
+	if !isAsListed || s.version == joinedVersion {
 		e, current, err := f.fs.takeFile(ctx, h, f.node)
 		if err != nil {
 			return err

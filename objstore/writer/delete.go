@@ -57,7 +57,7 @@ var errUnknownTarget = reword.Error(objstore.ErrInvalid,
 	"the outcome of the deletion is unknown, and the object may have been saved since: delete it again if it is unwanted")
 
 // checkTarget returns nil if current is the object that a deletion meant when it began, and [objstore.ErrNotExist] if
-// it is a later one.
+// it is certainly a later one.
 func checkTarget(seen objstore.Info, current Object, began time.Time) error {
 	looksSame := sameETag(current.ETag, seen.ETag) && current.ModTime.Sub(seen.ModTime) < timeResolution
 	if seen.WriteID != 0 || seen.ETag == "" {
@@ -66,13 +66,9 @@ func checkTarget(seen objstore.Info, current Object, began time.Time) error {
 		}
 		return objstore.ErrNotExist
 	}
-	// A listing has no write IDs, and can be outdated. Its entry and the object's age must therefore agree.
-	isOlder := writtenBy(current).Before(began)
-	switch {
-	case looksSame && isOlder:
+	// A listing has no write IDs. It can also be outdated, so an object that differs from it need not be a later one.
+	if looksSame && writtenBy(current).Before(began) {
 		return nil
-	case !looksSame && !isOlder:
-		return objstore.ErrNotExist
 	}
 	return errUnknownTarget
 }

@@ -27,7 +27,7 @@ func randomWrite(rng *rand.Rand, at time.Time) (_ Object, isSave bool) {
 }
 
 // A deletion of a listed object is never repeated for a later write. It is repeated for the listed one if a mount has
-// saved that or it is a second old, and never counts as done while that exists.
+// saved that or it is a second old. It never counts as done while an earlier write exists, listed or not.
 func TestTargetFromListing(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
@@ -44,6 +44,10 @@ func TestTargetFromListing(t *testing.T) {
 		}
 		if checkTarget(listed, successor, began) == nil {
 			t.Fatalf("a deletion of %v at %v is repeated for %v", listed, began, successor)
+		}
+		unlisted, _ := randomWrite(rng, written.Add(began.Sub(written)/2).Add(pause())) // its writer's clock is ahead
+		if errors.Is(checkTarget(listed, unlisted, began), objstore.ErrNotExist) {
+			t.Fatalf("a deletion of %v at %v succeeds although it leaves %v", listed, began, unlisted)
 		}
 		err := checkTarget(listed, original, began)
 		mustRepeat := isSave || began.Sub(written) > time.Second
