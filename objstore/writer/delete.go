@@ -53,8 +53,8 @@ func (w *Writer) sparingSuccessors(ctx context.Context, key string) context.Cont
 	})
 }
 
-var errUnknownTarget = reword.Error(objstore.ErrInvalid,
-	"the outcome of the deletion is unknown, and the object may have been saved since: delete it again if it is unwanted")
+var errUnknownTarget = reword.Error(objstore.ErrInvalid, "the outcome of the deletion is unknown, "+
+	"and the object may have been saved since: delete it again if it is unwanted")
 
 // checkTarget returns nil if current is the object that a deletion meant when it began, and [objstore.ErrNotExist] if
 // it is certainly a later one.
