@@ -110,6 +110,8 @@ func (f *File) storeOwned(batch []chunk.Block, a admission, writeData dataWriter
 			d.stats.RefusedBytes.Add(int64(len(block.Data)))
 			if a.refused {
 				d.stats.LastRefusal.Store(now)
+			}
+			if a.refused || a.past.Known { // a block that the history forgot would replace its job's expired data
 				d.cfg.History.Add(f.id, block.Index, now)
 			}
 		}

@@ -147,7 +147,12 @@ func watermarks(now levels, level func(levels) Amount, low, high Amount) shortag
 // The levels that eviction raises.
 func freeNow(l levels) Amount         { return l.free.Minus(l.reserved.total) }
 func freeForOwnedNow(l levels) Amount { return l.freeForOwned.Minus(l.reserved.owned()) }
-func belowOwnedLimit(l levels) Amount { return l.ownedLimit().Minus(l.cached.owned()) }
+
+// belowOwnedLimit leaves out the copies that are being written. Until they are published, a partly owned file counts
+// their space as owned.
+func belowOwnedLimit(l levels) Amount {
+	return l.ownedLimit().Minus(l.cached.owned()).Plus(Amount{Bytes: l.reserved.copies.Bytes})
+}
 
 // reclaim makes room for a request. If its demand is zero, only copies are evicted, so a full cache stays full.
 func (r *reclaimer) reclaim(ctx context.Context, req request) {
