@@ -54,3 +54,46 @@ umask 077; echo 1 >token; head -c 1M /dev/zero >large; echo 1 >temp; mv temp ren
 		})
 	}
 }
+
+// The oracle is the same script in a local directory. Both start with files whose modes the mount does not show.
+func TestDirectoryOriginGetsTheModesOfALocalDisk(t *testing.T) {
+	const existing = `set -e; umask 022; cd "$0"
+mkdir -p old/private old/team src/sub src/hidden
+for f in old/private/token old/token old/run.sh old/notes src/sub/f src/tool src/key edited closed; do echo a >$f; done
+chmod 700 old/private src/hidden; chmod 2775 old/team; chmod 664 old/notes; chmod 666 closed
+chmod 600 old/token src/key edited; chmod 755 old/run.sh src/tool
+mkdir acl; python3 -c 'import os, struct
+entries = [(1, 7, -1), (2, 7, 1000), (4, 5, -1), (16, 7, -1), (32, 5, -1)]
+os.setxattr("acl", "system.posix_acl_default", b"\2\0\0\0" + b"".join(struct.pack("<HHi", *e) for e in entries))'`
+	const script = `set -e; umask 022; cd "$0"
+rsync -a "$1/" rsync; cp -a "$1" copy; mkdir tar; tar c -C "$1" . | tar x -C tar; install -m 644 "$1/key" installed
+mv "$(mktemp -d -p .)" published; chmod 755 published
+(umask 077; mkdir opened; echo a >opened/f); chmod -R go+rX opened
+chmod -R u+w old; chmod 600 closed; sed -i s/a/b/ edited; echo a >acl/f`
+	shared := t.TempDir()
+	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--origin-dir", shared}})
+	run := func(t *testing.T, args ...string) string {
+		out, err := command(t, toolWait, "bash", append([]string{"-c"}, args...)...)
+		must(t, err)
+		return out
+	}
+	const modes = `cd "$0"; find . -mindepth 1 -name '.shardwell*' -prune -o -printf '%p %m\n' | sort`
+	local := t.TempDir()
+	run(t, existing, local)
+	run(t, script, local, local+"/src")
+	want := run(t, modes, local)
+	for name, flags := range map[string][]string{"bucket": {"--writable"}, "peer": {"--writable", peerDurability}} {
+		t.Run(name, func(t *testing.T) {
+			origin := shared + "/" + name
+			must(t, os.Mkdir(origin, 0o755))
+			run(t, existing, origin)
+			dir := mountOn(t, c.Nodes[0], "file://"+origin, flags...)
+			run(t, script, dir, local+"/src")
+			_, err := c.Nodes[0].Command("sync", dir)
+			must(t, err)
+			if got := run(t, modes, origin); got != want {
+				t.Errorf("the origin has the modes\n%s\nwant\n%s", got, want)
+			}
+		})
+	}
+}

@@ -37,9 +37,10 @@ type Namespace interface {
 
 	// OpenedAt returns [Saved.Opened] for the current version of key, or the zero time.
 	OpenedAt(ctx context.Context, key string) (time.Time, error)
-	// SetMode takes from a file or directory the permissions to read and write that mode lacks, and gives it those of
-	// mode to execute, if the origin has permissions.
-	SetMode(ctx context.Context, key string, mode uint32) error
+	// SetMode changes the permissions of a file or directory, if the origin has any. from is the mode that the program
+	// has seen, which need not be the real one, so only the difference applies. A group or others whom to does not let
+	// read also lose whatever else it lacks.
+	SetMode(ctx context.Context, key string, from, to uint32) error
 
 	// MakeDir makes dir exist even while it is empty. It succeeds if dir exists.
 	MakeDir(ctx context.Context, dir string) error

@@ -108,7 +108,7 @@ func (c *core) storeMode(ctx context.Context, s state, mode uint32) error {
 	if c.cfg.Bucket.IsObjectStore() || !isStored || s.Unlinked || s.isLink() {
 		return nil
 	}
-	err := c.origin.modify(func(w objstore.Namespace) error { return w.SetMode(ctx, s.key, mode) })
+	err := c.origin.modify(func(w objstore.Namespace) error { return w.SetMode(ctx, s.key, s.Mode, mode) })
 	hides := s.Mode&^mode&0o044 != 0
 	if errors.Is(err, objstore.ErrPermission) && hides {
 		return syscall.EPERM

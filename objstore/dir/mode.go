@@ -10,34 +10,88 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// modeOf returns the permissions of a file that is stored with ctx, before the umask. The daemon must be able to read
-// it.
+// umask is that of the process. Reading it means setting it, so that happens before any file is created.
+var umask = func() uint32 {
+	mask := unix.Umask(0o077)
+	unix.Umask(mask)
+	return uint32(mask)
+}()
+
+// withheld returns the permissions that mode denies to the group or to others, if it does not let them read.
+func withheld(mode uint32) uint32 {
+	var classes uint32
+	if mode&unix.S_IRGRP == 0 {
+		classes |= unix.S_IRWXG
+	}
+	if mode&unix.S_IROTH == 0 {
+		classes |= unix.S_IRWXO
+	}
+	return classes &^ mode
+}
+
+// modeOf returns the permissions of a file that is stored with ctx. The umask or the directory's default ACL decides
+// which of its readers may write.
 func modeOf(ctx context.Context) uint32 {
 	mode := objstore.SavedWith(ctx).Mode
 	if mode == 0 {
 		return sharedMode
 	}
-	return mode&0o777 | privateMode
+	return (sharedMode | mode&0o111) &^ withheld(mode)
 }
 
-// SetMode implements [objstore.Namespace]. It keeps the bits that the daemon needs, and those that are no permissions.
-func (w *Writer) SetMode(_ context.Context, key string, mode uint32) error {
+// SetMode implements [objstore.Namespace]. It keeps the bits that the daemon needs, and adds none that its umask has.
+func (w *Writer) SetMode(_ context.Context, key string, from, to uint32) error {
 	return w.withFile(key, func(f *os.File, _ location) error {
 		var st unix.Stat_t
 		if err := unix.Fstat(int(f.Fd()), &st); err != nil {
 			return err
 		}
-		if w.tenant != nil && st.Uid != w.tenant.uid {
+		if !w.mayChangeMode(&st) {
 			return fs.ErrPermission
 		}
 		needed := uint32(privateMode)
 		if st.Mode&unix.S_IFMT == unix.S_IFDIR {
 			needed = 0o700
 		}
-		wanted := st.Mode&0o7000 | mode&st.Mode&0o666 | mode&0o111 | needed
-		if wanted == st.Mode&0o7777 {
-			return nil // a new change time would invalidate the cached data
-		}
-		return unix.Fchmod(int(f.Fd()), wanted)
+		removed := (from&^to | withheld(to)) & 0o777 &^ needed
+		added := to &^ from & 0o777 &^ umask
+		return changeMode(f, &st, st.Mode&^removed|added)
 	})
+}
+
+func (w *Writer) mayChangeMode(st *unix.Stat_t) bool {
+	if w.tenant != nil {
+		return st.Uid == w.tenant.uid
+	}
+	uid := unix.Geteuid()
+	return uid == 0 || uid == int(st.Uid)
+}
+
+// changeMode does nothing if f has the mode already, because a new change time would invalidate its cached data.
+func changeMode(f *os.File, st *unix.Stat_t, mode uint32) error {
+	if mode == st.Mode {
+		return nil
+	}
+	return unix.Fchmod(int(f.Fd()), mode&0o7777)
+}
+
+// inheritPrivacy hides src from those who may not read old, the file that it will replace. An editor gives its new file
+// the mode that the mount shows for the old one, which may be wider than the real one.
+func (w *Writer) inheritPrivacy(src, old location) error {
+	var st, oldSt unix.Stat_t
+	if err := unix.Fstatat(old.dir, old.name, &oldSt, unix.AT_SYMLINK_NOFOLLOW); err != nil {
+		return ignoreMissing(err)
+	}
+	if err := unix.Fstatat(src.dir, src.name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
+		return err
+	}
+	if st.Mode&unix.S_IFMT != unix.S_IFREG || st.Mode&withheld(oldSt.Mode) == 0 || !w.mayChangeMode(&st) {
+		return nil
+	}
+	f, err := src.open(unix.O_RDONLY | unix.O_NONBLOCK)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return changeMode(f, &st, st.Mode&^withheld(oldSt.Mode))
 }

@@ -186,6 +186,9 @@ func (w *Writer) replace(src, dst location, key, previous string) (err error) {
 		dst.lock()
 		err = w.checkVersion(key, previous)
 		if err == nil {
+			err = w.inheritPrivacy(src, dst)
+		}
+		if err == nil {
 			err = unix.Renameat(src.dir, src.name, dst.dir, dst.name)
 		}
 	}

@@ -54,7 +54,7 @@ func (w *Writer) OpenedAt(ctx context.Context, key string) (time.Time, error) {
 }
 
 // SetMode implements [objstore.Namespace]. An object has no mode.
-func (w *Writer) SetMode(context.Context, string, uint32) error { return nil }
+func (w *Writer) SetMode(context.Context, string, uint32, uint32) error { return nil }
 
 // timeResolution is the step to which origins round modification times down.
 const timeResolution = time.Second

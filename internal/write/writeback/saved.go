@@ -49,11 +49,11 @@ func (c *Client) OpenedAt(ctx context.Context, key string) (time.Time, error) {
 	return w.OpenedAt(ctx, key)
 }
 
-// SetMode implements [objstore.Namespace.SetMode] for a mode that keeps others from reading, after waiting for the
+// SetMode implements [objstore.Namespace.SetMode] if either mode keeps others from reading, after waiting for the
 // upload. Tools that copy files set other modes on each, and must not wait.
-func (c *Client) SetMode(ctx context.Context, key string, mode uint32) error {
+func (c *Client) SetMode(ctx context.Context, key string, from, to uint32) error {
 	const sharedRead = 0o044
-	if mode&sharedRead == sharedRead {
+	if from&to&sharedRead == sharedRead {
 		return nil
 	}
 	w, err := c.link.writer()
@@ -63,5 +63,5 @@ func (c *Client) SetMode(ctx context.Context, key string, mode uint32) error {
 	if err := c.await(ctx); err != nil {
 		return err
 	}
-	return w.SetMode(ctx, key, mode)
+	return w.SetMode(ctx, key, from, to)
 }
