@@ -69,7 +69,8 @@ os.setxattr("acl", "system.posix_acl_default", b"\2\0\0\0" + b"".join(struct.pac
 rsync -a "$1/" rsync; cp -a "$1" copy; mkdir tar; tar c -C "$1" . | tar x -C tar; install -m 644 "$1/key" installed
 mv "$(mktemp -d -p .)" published; chmod 755 published
 (umask 077; mkdir opened; echo a >opened/f); chmod -R go+rX opened
-chmod -R u+w old; chmod 600 closed; sed -i s/a/b/ edited; echo a >acl/f`
+chmod -R u+w old; chmod 600 closed; sed -i s/a/b/ edited; echo a >acl/f
+mkdir -m 700 acl/team; chmod 775 acl/team; install -m 664 "$1/key" acl/notes`
 	shared := t.TempDir()
 	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--origin-dir", shared}})
 	run := func(t *testing.T, args ...string) string {

@@ -2,6 +2,7 @@ package dir
 
 import (
 	"context"
+	"crypto/rand"
 	"io/fs"
 	"os"
 
@@ -9,13 +10,6 @@ import (
 
 	"github.com/shardwell/shardwell/objstore"
 )
-
-// umask is that of the process. Reading it means setting it, so that happens before any file is created.
-var umask = func() uint32 {
-	mask := unix.Umask(0o077)
-	unix.Umask(mask)
-	return uint32(mask)
-}()
 
 // withheld returns the permissions that mode denies to the group or to others, if it does not let them read.
 func withheld(mode uint32) uint32 {
@@ -39,9 +33,10 @@ func modeOf(ctx context.Context) uint32 {
 	return (sharedMode | mode&0o111) &^ withheld(mode)
 }
 
-// SetMode implements [objstore.Namespace]. It keeps the bits that the daemon needs, and adds none that its umask has.
+// SetMode implements [objstore.Namespace]. It keeps the bits that the daemon needs, and adds none that a new file
+// would lack.
 func (w *Writer) SetMode(_ context.Context, key string, from, to uint32) error {
-	return w.withFile(key, func(f *os.File, _ location) error {
+	return w.withFile(key, func(f *os.File, l location) error {
 		var st unix.Stat_t
 		if err := unix.Fstat(int(f.Fd()), &st); err != nil {
 			return err
@@ -54,9 +49,29 @@ func (w *Writer) SetMode(_ context.Context, key string, from, to uint32) error {
 			needed = 0o700
 		}
 		removed := (from&^to | withheld(to)) & 0o777 &^ needed
-		added := to &^ from & 0o777 &^ umask
+		added := to &^ from &^ st.Mode & 0o777
+		if added != 0 {
+			fresh, err := statNewFile(l.dir)
+			if err != nil {
+				return err
+			}
+			added &= fresh.Mode
+		}
 		return changeMode(f, &st, st.Mode&^removed|added)
 	})
+}
+
+// statNewFile returns the attributes that the umask, a default ACL or a file server give to a new file in dir.
+func statNewFile(dir int) (st unix.Stat_t, _ error) {
+	probe := location{dir, objstore.TempPrefix + rand.Text()}
+	f, err := probe.openWithMode(unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL, 0o777)
+	if err != nil {
+		return st, err
+	}
+	defer probe.remove()
+	defer f.Close()
+	err = unix.Fstat(int(f.Fd()), &st)
+	return st, err
 }
 
 func (w *Writer) mayChangeMode(st *unix.Stat_t) bool {
@@ -85,7 +100,8 @@ func (w *Writer) inheritPrivacy(src, old location) error {
 	if err := unix.Fstatat(src.dir, src.name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
 		return err
 	}
-	if st.Mode&unix.S_IFMT != unix.S_IFREG || st.Mode&withheld(oldSt.Mode) == 0 || !w.mayChangeMode(&st) {
+	isFile := st.Mode&(unix.S_IFMT|unix.S_ISVTX) == unix.S_IFREG // a sticky one is a stored link
+	if !isFile || st.Mode&withheld(oldSt.Mode) == 0 || !w.mayChangeMode(&st) {
 		return nil
 	}
 	f, err := src.open(unix.O_RDONLY | unix.O_NONBLOCK)

@@ -1,0 +1,54 @@
+package dir_test
+
+import (
+	"errors"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+	"syscall"
+	"testing"
+)
+
+// A change of mode never grants what the program has not added, or what the umask forbids at that time.
+func TestSetModeGrantsOnlyWhatWasAdded(t *testing.T) {
+	w, root := newWriter(t)
+	if _, err := w.Put(t.Context(), "f", section("data"), ""); err != nil {
+		t.Fatal(err)
+	}
+	defer syscall.Umask(syscall.Umask(0))
+	rng := rand.New(rand.NewPCG(1, 0))
+	for range 500 {
+		before := 0o600 | rng.Uint32N(0o100)
+		from := 0o600 | rng.Uint32N(0o100)
+		to := 0o600 | rng.Uint32N(0o100)
+		umask := rng.Uint32N(0o100)
+		syscall.Umask(int(umask))
+		err := errors.Join(os.Chmod(root+"/f", fs.FileMode(before)), w.SetMode(t.Context(), "f", from, to))
+		info, statErr := os.Stat(root + "/f")
+		if err := errors.Join(err, statErr); err != nil {
+			t.Fatal(err)
+		}
+		after := uint32(info.Mode())
+		if after&^before != to&^from&^before&^umask || after&^to&(from|0o044) != 0 {
+			t.Errorf("chmod from %o to %o with umask %o turned %o into %o", from, to, umask, before, after)
+		}
+	}
+}
+
+func TestLinkOverAPrivateFileStaysReadable(t *testing.T) {
+	w, root := newWriter(t)
+	old, oldErr := w.Put(t.Context(), "f", section("data"), "")
+	link, err := w.PutLink(t.Context(), "new", "target", "")
+	before, statErr := os.Stat(root + "/new")
+	if err := errors.Join(oldErr, err, statErr, os.Chmod(root+"/f", 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	_, err = w.Move(t.Context(), link, "f", old.ETag)
+	after, statErr := os.Stat(root + "/f")
+	if err := errors.Join(err, statErr); err != nil {
+		t.Fatal(err)
+	}
+	if after.Mode() != before.Mode() {
+		t.Errorf("the link has mode %v, want %v", after.Mode(), before.Mode())
+	}
+}
