@@ -159,14 +159,16 @@ func (s *site) runDay(day int, e event) {
 			jobs[i].run(s, dir+jobs[i].name+"/")
 		}
 	}
+	shardBytes := int64(2 * mib)
 	if e.drains {
 		// A drain must fail if the data in use does not fit (C2). The pin and the stream fit on three nodes, but not
 		// together with the data of today's jobs.
 		time.Sleep(dayLength)
+		shardBytes /= 4 // larger shards spread so unevenly that one of three nodes is full in one of 15 drains
 	}
 	s.command(s.live[0], "warm", "--check", root+"pinned/") // the jobs must not have evicted any of it
 	// A stream presses on the caches during the event. Events spare its node, which is also the seed of the others.
-	shards := s.put(dir+"stream/", 32, 2*mib)
+	shards := s.put(dir+"stream/", int(64*mib/shardBytes), shardBytes)
 	mount := s.live[0].reader
 	var stream errgroup.Group
 	stream.Go(func() error { return s.read(mount, shards...) })
