@@ -38,8 +38,8 @@ type Namespace interface {
 	// OpenedAt returns [Saved.Opened] for the current version of key, or the zero time.
 	OpenedAt(ctx context.Context, key string) (time.Time, error)
 	// SetMode changes the permissions of a file or directory, if the origin has any. from is the mode that the program
-	// has seen, which need not be the real one, so only the difference applies. A group or others whom to does not let
-	// read also lose whatever else it lacks.
+	// has seen, which need not be the real one, so only the difference applies. If the new mode denies reading
+	// to the group or to others, they also lose every other permission that it lacks.
 	SetMode(ctx context.Context, key string, from, to uint32) error
 
 	// MakeDir makes dir exist even while it is empty. It succeeds if dir exists.

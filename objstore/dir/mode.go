@@ -3,6 +3,7 @@ package dir
 import (
 	"context"
 	"crypto/rand"
+	"errors"
 	"io/fs"
 	"os"
 
@@ -41,7 +42,7 @@ func (w *Writer) SetMode(_ context.Context, key string, from, to uint32) error {
 		if err := unix.Fstat(int(f.Fd()), &st); err != nil {
 			return err
 		}
-		if !w.mayChangeMode(&st) {
+		if !w.tenant.mayChangeMode(&st) {
 			return fs.ErrPermission
 		}
 		needed := uint32(privateMode)
@@ -51,7 +52,7 @@ func (w *Writer) SetMode(_ context.Context, key string, from, to uint32) error {
 		removed := (from&^to | withheld(to)) & 0o777 &^ needed
 		added := to &^ from &^ st.Mode & 0o777
 		if added != 0 {
-			fresh, err := statNewFile(l.dir)
+			fresh, err := w.statNewFile(l.dir)
 			if err != nil {
 				return err
 			}
@@ -62,7 +63,7 @@ func (w *Writer) SetMode(_ context.Context, key string, from, to uint32) error {
 }
 
 // statNewFile returns the attributes that the umask, a default ACL or a file server give to a new file in dir.
-func statNewFile(dir int) (st unix.Stat_t, _ error) {
+func (w *Writer) statNewFile(dir int) (st unix.Stat_t, _ error) {
 	probe := location{dir, objstore.TempPrefix + rand.Text()}
 	f, err := probe.openWithMode(unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL, 0o777)
 	if err != nil {
@@ -70,16 +71,8 @@ func statNewFile(dir int) (st unix.Stat_t, _ error) {
 	}
 	defer probe.remove()
 	defer f.Close()
-	err = unix.Fstat(int(f.Fd()), &st)
+	err = errors.Join(w.tenant.adopt(int(f.Fd()), dir), unix.Fstat(int(f.Fd()), &st))
 	return st, err
-}
-
-func (w *Writer) mayChangeMode(st *unix.Stat_t) bool {
-	if w.tenant != nil {
-		return st.Uid == w.tenant.uid
-	}
-	uid := unix.Geteuid()
-	return uid == 0 || uid == int(st.Uid)
 }
 
 // changeMode does nothing if f has the mode already, because a new change time would invalidate its cached data.
@@ -101,13 +94,16 @@ func (w *Writer) inheritPrivacy(src, old location) error {
 		return err
 	}
 	isFile := st.Mode&(unix.S_IFMT|unix.S_ISVTX) == unix.S_IFREG // a sticky one is a stored link
-	if !isFile || st.Mode&withheld(oldSt.Mode) == 0 || !w.mayChangeMode(&st) {
+	excess := st.Mode & withheld(oldSt.Mode)
+	if !isFile || excess == 0 || !w.tenant.mayChangeMode(&st) {
 		return nil
 	}
 	f, err := src.open(unix.O_RDONLY | unix.O_NONBLOCK)
-	if err != nil {
-		return err
+	if err == nil {
+		err = errors.Join(changeMode(f, &st, st.Mode&^excess), f.Close())
 	}
-	defer f.Close()
-	return changeMode(f, &st, st.Mode&^withheld(oldSt.Mode))
+	if errors.Is(err, fs.ErrPermission) { // another user's file, so no editor has made it through a mount
+		return nil
+	}
+	return err
 }

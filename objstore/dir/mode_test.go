@@ -5,8 +5,11 @@ import (
 	"io/fs"
 	"math/rand/v2"
 	"os"
+	"runtime"
 	"syscall"
 	"testing"
+
+	"github.com/shardwell/shardwell/base/machinetest"
 )
 
 // A change of mode never grants what the program has not added, or what the umask forbids at that time.
@@ -50,5 +53,29 @@ func TestLinkOverAPrivateFileStaysReadable(t *testing.T) {
 	}
 	if after.Mode() != before.Mode() {
 		t.Errorf("the link has mode %v, want %v", after.Mode(), before.Mode())
+	}
+}
+
+// A file server that squashes root lets the daemon rename another user's file, but not change its mode.
+func TestSquashedRootRenamesAnotherUsersFile(t *testing.T) {
+	if os.Geteuid() != 0 {
+		machinetest.Skip(t, "root")
+	}
+	w, root := newWriter(t)
+	old, oldErr := w.Put(t.Context(), "old", section("data"), "")
+	next, err := w.Put(t.Context(), "next", section("data"), "")
+	err = errors.Join(oldErr, err, os.Chmod(root+"/old", 0o600), os.Chmod(root+"/next", 0o644), os.Chmod(root, 0o777))
+	if err != nil {
+		t.Fatal(err)
+	}
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	const nobody = 65534
+	if err := syscall.Setfsuid(nobody); err != nil {
+		t.Fatal(err)
+	}
+	_, err = w.Move(t.Context(), next, "old", old.ETag)
+	if err := errors.Join(err, syscall.Setfsuid(0)); err != nil {
+		t.Error(err)
 	}
 }

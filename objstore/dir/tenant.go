@@ -73,6 +73,9 @@ func (t *tenant) owns(st *unix.Stat_t) bool {
 	return st.Uid == t.uid || (st.Uid == t.dirOwner && st.Mode&unix.S_IFMT == unix.S_IFDIR)
 }
 
+// mayChangeMode reports whether t owns the file. For a nil tenant, the file system decides.
+func (t *tenant) mayChangeMode(st *unix.Stat_t) bool { return t == nil || st.Uid == t.uid }
+
 // check returns an error unless t has all the wanted permissions on a file. An owner has them all,
 // because it could change the mode.
 func (t *tenant) check(st *unix.Stat_t, want uint32) error {

@@ -356,16 +356,12 @@ func (w *Writer) checkPrivate(dir int) error {
 	if !w.private {
 		return nil
 	}
-	probe := location{dir, objstore.TempPrefix + rand.Text()} // a file server may map the user of this process
-	f, err := probe.open(unix.O_WRONLY | unix.O_CREAT | unix.O_EXCL)
+	own, err := w.statNewFile(dir) // a file server may map the user of this process
 	if err != nil {
 		return err
 	}
-	defer probe.remove()
-	defer f.Close()
-	var own, st unix.Stat_t
-	fd := int(f.Fd())
-	if err := errors.Join(w.tenant.adopt(fd, dir), unix.Fstat(fd, &own), unix.Fstat(dir, &st)); err != nil {
+	var st unix.Stat_t
+	if err := unix.Fstat(dir, &st); err != nil {
 		return err
 	}
 	if (st.Uid != own.Uid && st.Uid != 0) || st.Mode&0o077 != 0 {
