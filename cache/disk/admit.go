@@ -111,7 +111,8 @@ func (f *File) storeOwned(batch []chunk.Block, a admission, writeData dataWriter
 			if a.refused {
 				d.stats.LastRefusal.Store(now)
 			}
-			if a.refused || a.past.Known { // a block that the history forgot would replace its job's expired data
+			// A known block renews its record. Otherwise it would later count as new, and evict its job's expired data.
+			if a.refused || a.past.Known {
 				d.cfg.History.Add(f.id, block.Index, now)
 			}
 		}

@@ -164,7 +164,7 @@ func (s *site) runDay(day int, e event) {
 		// A drain must fail if the data in use does not fit (C2). The pin and the stream fit on three nodes, but not
 		// together with the data of today's jobs.
 		time.Sleep(dayLength)
-		shardBytes /= 4 // larger shards spread so unevenly that one of three nodes is full in one of 15 drains
+		shardBytes /= 4 // larger shards can spread so unevenly that one of the three other nodes is full
 	}
 	s.command(s.live[0], "warm", "--check", root+"pinned/") // the jobs must not have evicted any of it
 	// A stream presses on the caches during the event. Events spare its node, which is also the seed of the others.
