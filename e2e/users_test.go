@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -61,6 +62,35 @@ func (u *localUser) run(code int, pattern, script string) string {
 		u.t.Errorf("user %d: %s: %v, want exit code %d and /%s/:\n%s", u.uid, script, err, code, pattern, out)
 	}
 	return string(out)
+}
+
+// runAs runs script as a user in dir, whose parents that user need not be allowed to enter.
+func runAs(t *testing.T, uid int, dir, script string) (string, error) {
+	const asUser = `cd "$0" && exec setpriv --reuid "$1" --regid "$1" --clear-groups sh -ec "$2"`
+	return command(t, toolWait, "sh", "-c", asUser, dir, strconv.Itoa(uid), script)
+}
+
+// Each user of a mount has separate plans, although the kernel may omit the user from the request.
+func TestUsersOfOneMountHaveSeparatePlans(t *testing.T) {
+	c := start(t, cluster.Options{Nodes: 1})
+	put(t, c, "p/train-", 2, 1<<10)
+	dir := mountOn(t, c.Nodes[0], "s3://"+bucket+"/p", "--allow-other")
+	program, err := os.ReadFile(c.Tools.Shardwell)
+	must(t, err)
+	shardwell := filepath.Join(c.Cage.Dir, "shardwell")
+	must(t, os.WriteFile(shardwell, program, 0o755))
+	for uid, shard := range map[int]string{1000: "train-0000", 1001: "train-0001"} {
+		_, err := runAs(t, uid, dir, shardwell+" plan . --rank 7 "+shard)
+		must(t, err)
+	}
+	const first, second = "7: 0 of 1 opened, next train-0000\n", "7: 0 of 1 opened, next train-0001\n"
+	for uid, want := range map[int]string{0: first + second, 1000: first, 1001: second} {
+		got, err := runAs(t, uid, dir, shardwell+" plan .")
+		must(t, err)
+		if got != want {
+			t.Errorf("user %d sees the plans %q, want %q", uid, got, want)
+		}
+	}
 }
 
 // A sharedNodes is a cluster whose nodes may read the whole bucket. Alice may read and write alice/, Bob may

@@ -13,6 +13,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/fuse/prefetch/nextfile"
+	"github.com/shardwell/shardwell/fuse/process"
 )
 
 // Applications submit prefetch plans with an ioctl on any directory of the mount. Unlike setxattr,
@@ -44,7 +45,7 @@ func (f *fileSystem) Ioctl(
 	if !ok {
 		return gofuse.EINVAL
 	}
-	if err := f.next.Submit(in.Uid, label, add, f.pathOf(prefix), names); err != nil {
+	if err := f.next.Submit(process.User(in.Pid, in.Uid), label, add, f.pathOf(prefix), names); err != nil {
 		return gofuse.ToStatus(err)
 	}
 	return gofuse.OK

@@ -8,6 +8,7 @@ import (
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
+	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -47,7 +48,7 @@ func (f *fileSystem) GetXAttr(_ <-chan struct{}, h *gofuse.InHeader, attr string
 	case n.Kind == tree.File:
 		value, err = f.fileXattr(f.conn.Context(h), n.ID, attr)
 	case attr == xattrPlan:
-		value = f.next.Describe(h.Uid)
+		value = f.next.Describe(process.User(h.Pid, h.Uid))
 	case attr == xattrSource:
 		value, err = f.ns.DirKey(n.ID)
 		value = f.cfg.keyURI(value)
