@@ -5,6 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"github.com/shardwell/shardwell/e2e/cluster"
 )
 
@@ -55,13 +57,14 @@ umask 077; echo 1 >token; head -c 1M /dev/zero >large; echo 1 >temp; mv temp ren
 	}
 }
 
-// The oracle is the same script in a local directory. Both start with files whose modes the mount does not show.
+// The oracle is the same script in a local directory. Both start with files of several modes.
 func TestDirectoryOriginGetsTheModesOfALocalDisk(t *testing.T) {
 	const existing = `set -e; umask 022; cd "$0"
 mkdir -p old/private old/team src/sub src/hidden
 for f in old/private/token old/token old/run.sh old/notes src/sub/f src/tool src/key edited closed; do echo a >$f; done
+for f in saved moved rewritten revealed group; do echo a >$f; done
 chmod 700 old/private src/hidden; chmod 2775 old/team; chmod 664 old/notes; chmod 666 closed
-chmod 600 old/token src/key edited; chmod 755 old/run.sh src/tool
+chmod 600 old/token src/key edited saved moved rewritten revealed; chmod 640 group; chmod 755 old/run.sh src/tool
 mkdir acl; python3 -c 'import os, struct
 entries = [(1, 7, -1), (2, 7, 1000), (4, 5, -1), (16, 7, -1), (32, 5, -1)]
 os.setxattr("acl", "system.posix_acl_default", b"\2\0\0\0" + b"".join(struct.pack("<HHi", *e) for e in entries))'`
@@ -70,7 +73,9 @@ rsync -a "$1/" rsync; cp -a "$1" copy; mkdir tar; tar c -C "$1" . | tar x -C tar
 mv "$(mktemp -d -p .)" published; chmod 755 published
 (umask 077; mkdir opened; echo a >opened/f); chmod -R go+rX opened
 chmod -R u+w old; chmod 600 closed; sed -i s/a/b/ edited; echo a >acl/f
-mkdir -m 700 acl/team; chmod 775 acl/team; install -m 664 "$1/key" acl/notes`
+mkdir -m 700 acl/team; chmod 775 acl/team; install -m 664 "$1/key" acl/notes
+cp old/token token; cp group group2; cp -r old/private private; rsync -a old/private/ synced; chmod 644 revealed
+mv saved saved~; cp saved~ saved; mv moved moved2; cp moved2 moved3; echo b >rewritten; cp rewritten rewritten2`
 	shared := t.TempDir()
 	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--origin-dir", shared}})
 	run := func(t *testing.T, args ...string) string {
@@ -94,6 +99,44 @@ mkdir -m 700 acl/team; chmod 775 acl/team; install -m 664 "$1/key" acl/notes`
 			must(t, err)
 			if got := run(t, modes, origin); got != want {
 				t.Errorf("the origin has the modes\n%s\nwant\n%s", got, want)
+			}
+		})
+	}
+}
+
+// With peer durability, the second node gets the mode from the journal until the upload ends.
+func TestPrivateFilesOnASecondNode(t *testing.T) {
+	shared := t.TempDir()
+	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--origin-dir", shared}})
+	for name, flags := range map[string][]string{"bucket": {"--writable"}, "peer": {"--writable", peerDurability}} {
+		t.Run(name, func(t *testing.T) {
+			origin := shared + "/" + name
+			volumeFlags := append([]string{"--allow-other", "--file-mode=0666", "--dir-mode=0777"}, flags...)
+			first := mountOn(t, c.Nodes[0], "file://"+origin, volumeFlags...)
+			volume := mountOn(t, c.Nodes[1], "file://"+origin, volumeFlags...)
+			own := mountOn(t, c.Nodes[1], "file://"+origin, flags...)
+			_, err := runAs(t, 1000, first, `umask 077; mkdir dir; for f in key dir/f $(seq 20); do echo a >$f; done`)
+			must(t, err)
+			_, err = runAs(t, 0, own, `umask 022; cp key copy; cp -r dir dir2`)
+			must(t, err)
+
+			var pods errgroup.Group
+			for _, uid := range []int{0, 1000, 1001, 1002} {
+				pods.Go(func() error {
+					_, err := runAs(t, uid, volume, `cat $(seq 20) key dir/f`)
+					return err
+				})
+			}
+			must(t, pods.Wait())
+
+			_, err = c.Nodes[1].Command("sync", own)
+			must(t, err)
+			for file, want := range map[string]os.FileMode{"key": 0o600, "copy": 0o600, "dir2": 0o700} {
+				info, err := os.Stat(origin + "/" + file)
+				must(t, err)
+				if info.Mode().Perm() != want {
+					t.Errorf("%s has mode %o, want %o", file, info.Mode().Perm(), want)
+				}
 			}
 		})
 	}

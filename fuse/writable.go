@@ -32,6 +32,7 @@ func (s *Session) openWritable() (err error) {
 		LazyAppends: c.LazyAppends, AtomicFiles: c.AtomicFiles,
 		State: c.State, OpenFiles: &s.stats.OpenFiles, Logger: c.Logger,
 		Owner: gofuse.Owner{Uid: c.UID, Gid: c.GID}, FileMode: c.FileMode | ownerWrite, DirMode: c.DirMode | ownerWrite,
+		AllowOther:  c.AllowOther && c.User == nil,
 		Memory:      s.accounts.Account(budget.Memory),
 		Descriptors: s.accounts.Account(budget.Descriptors),
 		Inodes:      s.accounts.Account(budget.Memory),

@@ -30,11 +30,18 @@ func MakeDirAt(ctx context.Context, w Namespace, dir string, made time.Time) err
 // denied or a few list requests find no object, it returns the zero time and no error. It returns any other error from
 // m.
 func DirTime(ctx context.Context, m Metadata, q Query, dir string) (time.Time, error) {
+	info, err := DirInfo(ctx, m, q, dir)
+	return info.ModTime, err
+}
+
+// DirInfo returns the marker of dir. If that is missing or unreadable, it sets only ModTime, as [DirTime] describes.
+func DirInfo(ctx context.Context, m Metadata, q Query, dir string) (Info, error) {
 	marker, _, err := m.Head(ctx, q, dir)
 	if !errors.Is(err, ErrNotExist) && !errors.Is(err, ErrPermission) {
-		return marker.ModTime, err
+		return marker, err
 	}
-	return firstObjectTime(ctx, m, q, dir, maxTimeListings)
+	first, err := firstObjectTime(ctx, m, q, dir, maxTimeListings)
+	return Info{ModTime: first}, err
 }
 
 // DirTimeBelow is like [DirTime] for a directory whose listing is known to begin with the prefix subdir.

@@ -2,6 +2,7 @@ package objstore
 
 import (
 	"context"
+	"syscall"
 	"time"
 )
 
@@ -14,6 +15,26 @@ type Saved struct {
 	Mode uint32
 	// FileTime is the [Info.FileTime] of a file that has been renamed before its upload, or 0.
 	FileTime int64
+}
+
+// Withheld returns the permissions that mode denies to the group or to others, if it does not let them read.
+func Withheld(mode uint32) uint32 {
+	var classes uint32
+	if mode&0o040 == 0 {
+		classes |= 0o070
+	}
+	if mode&0o004 == 0 {
+		classes |= 0o007
+	}
+	return classes &^ mode
+}
+
+// ModeWithout returns a [Saved.Mode] that only withholds the given permissions, or 0 if there are none.
+func ModeWithout(withheld uint32) uint32 {
+	if withheld == 0 {
+		return 0
+	}
+	return syscall.S_IFREG | 0o666&^withheld
 }
 
 type savedKey struct{}

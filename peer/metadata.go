@@ -260,6 +260,7 @@ func infoOut(i objstore.Info) *peerpb.Info {
 	out := &peerpb.Info{Key: []byte(i.Key), Size: i.Size, Etag: []byte(i.ETag), LinkTarget: []byte(i.LinkTarget)}
 	out.FileTimeUnixNano = i.FileTime
 	out.WriteId = i.WriteID
+	out.Withheld = i.Withheld
 	if !i.ModTime.IsZero() {
 		out.ModTimeUnixNano = i.ModTime.UnixNano()
 	}
@@ -275,6 +276,7 @@ func infoIn(i *peerpb.Info) (objstore.Info, error) {
 	out := objstore.Info{Key: string(i.Key), Size: i.Size, ETag: string(i.Etag), LinkTarget: string(i.LinkTarget)}
 	out.FileTime = i.FileTimeUnixNano
 	out.WriteID = i.WriteId
+	out.Withheld = i.Withheld & 0o077
 	if i.ModTimeUnixNano != 0 {
 		out.ModTime = time.Unix(0, i.ModTimeUnixNano)
 	}

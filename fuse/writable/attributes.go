@@ -2,9 +2,7 @@ package writable
 
 import (
 	"cmp"
-	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -14,7 +12,6 @@ import (
 
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable/staging"
-	"github.com/shardwell/shardwell/objstore"
 )
 
 // attributes serves the requests that read or set attributes.
@@ -91,6 +88,7 @@ func (a attributes) SetAttr(_ <-chan struct{}, in *gofuse.SetAttrIn, out *gofuse
 		file.update(func(s *state) {
 			if mode, ok := in.GetMode(); ok {
 				s.HasMode = true
+				s.withheld = 0
 				s.Mode = s.Mode&syscall.S_IFMT | mode&0o777
 			}
 			if t, ok := in.GetMTime(); ok {
@@ -100,23 +98,6 @@ func (a attributes) SetAttr(_ <-chan struct{}, in *gofuse.SetAttrIn, out *gofuse
 		a.setAttr(file.current(), &out.Attr)
 		return nil
 	})
-}
-
-// storeMode applies a mode to the stored form of s in a directory origin, which other users can read without a mount.
-func (c *core) storeMode(ctx context.Context, s state, mode uint32) error {
-	isStored := s.version != "" || (s.isDir() && s.ID != gofuse.FUSE_ROOT_ID)
-	if c.cfg.Bucket.IsObjectStore() || !isStored || s.Unlinked || s.isLink() {
-		return nil
-	}
-	err := c.origin.modify(func(w objstore.Namespace) error { return w.SetMode(ctx, s.key, s.Mode, mode) })
-	hides := s.Mode&^mode&0o044 != 0
-	if errors.Is(err, objstore.ErrPermission) && hides {
-		return syscall.EPERM
-	}
-	if errors.Is(err, objstore.ErrPermission) || errors.Is(err, objstore.ErrNotExist) {
-		return nil
-	}
-	return err
 }
 
 // touch renews the time of a small file at the origin by storing it again. It requires core.paths.

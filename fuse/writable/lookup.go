@@ -167,7 +167,10 @@ func (c *core) findDirTime(ctx context.Context, key string, known state, e *entr
 	case isObjectStore && e.firstBelow != "":
 		e.ModTime, err = objstore.DirTimeBelow(ctx, c.cfg.Metadata, c.origin.query(), e.firstBelow)
 	default:
-		e.ModTime, err = objstore.DirTime(ctx, c.cfg.Metadata, c.origin.query(), key+"/")
+		var marker objstore.Info
+		marker, err = objstore.DirInfo(ctx, c.cfg.Metadata, c.origin.query(), key+"/")
+		e.ModTime = marker.ModTime
+		e.withheld = marker.Withheld
 	}
 	return err
 }

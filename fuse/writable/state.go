@@ -81,6 +81,7 @@ type state struct {
 	version string // of the stored object, or "" if there is none
 
 	linkTarget string // of a symbolic link; after a restart, the next lookup restores it
+	withheld   uint32 // see [objstore.Info.Withheld]; likewise
 
 	// These fields do not survive a restart, which at worst causes a further copy.
 	childKilledAt uint64 // the Changes when a process that had only inherited the empty file was killed
@@ -90,14 +91,6 @@ type state struct {
 }
 
 func (s state) isDir() bool { return s.Mode&syscall.S_IFDIR != 0 }
-
-// chosenMode returns Mode if a program has set it, and otherwise 0.
-func (s state) chosenMode() uint32 {
-	if !s.HasMode {
-		return 0
-	}
-	return s.Mode
-}
 
 // local reports whether this mount, and not the origin, has the current content.
 func (s state) local() bool { return s.Dirty && !s.Failed }

@@ -131,6 +131,7 @@ type Config struct {
 
 	Owner             gofuse.Owner
 	FileMode, DirMode fs.FileMode
+	AllowOther        bool
 
 	State       *handover.Area                         // holds the node table
 	Context     func(*gofuse.InHeader) context.Context // returns the context of a request

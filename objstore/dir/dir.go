@@ -162,7 +162,9 @@ func (s *Store) Head(ctx context.Context, key string) (objstore.Info, error) {
 	if hasLinkMark(info) {
 		return s.headLink(key)
 	}
-	return s.infoOf(key, info), nil
+	head := s.infoOf(key, info)
+	head.Withheld = objstore.Withheld(uint32(info.Mode().Perm()))
+	return head, nil
 }
 
 // Get implements [objstore.Store].

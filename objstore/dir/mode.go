@@ -12,18 +12,6 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// withheld returns the permissions that mode denies to the group or to others, if it does not let them read.
-func withheld(mode uint32) uint32 {
-	var classes uint32
-	if mode&unix.S_IRGRP == 0 {
-		classes |= unix.S_IRWXG
-	}
-	if mode&unix.S_IROTH == 0 {
-		classes |= unix.S_IRWXO
-	}
-	return classes &^ mode
-}
-
 // modeOf returns the permissions of a file that is stored with ctx. The umask or the directory's default ACL decides
 // which of its readers may write.
 func modeOf(ctx context.Context) uint32 {
@@ -31,7 +19,7 @@ func modeOf(ctx context.Context) uint32 {
 	if mode == 0 {
 		return sharedMode
 	}
-	return (sharedMode | mode&0o111) &^ withheld(mode)
+	return (sharedMode | mode&0o111) &^ objstore.Withheld(mode)
 }
 
 // SetMode implements [objstore.Namespace]. It keeps the bits that the daemon needs, and adds none that a new file
@@ -49,7 +37,7 @@ func (w *Writer) SetMode(_ context.Context, key string, from, to uint32) error {
 		if st.Mode&unix.S_IFMT == unix.S_IFDIR {
 			needed = 0o700
 		}
-		removed := (from&^to | withheld(to)) & 0o777 &^ needed
+		removed := (from&^to | objstore.Withheld(to)) & 0o777 &^ needed
 		added := to &^ from &^ st.Mode & 0o777
 		if added != 0 {
 			fresh, err := w.statNewFile(l.dir)
@@ -94,7 +82,7 @@ func (w *Writer) inheritPrivacy(src, old location) error {
 		return err
 	}
 	isFile := st.Mode&(unix.S_IFMT|unix.S_ISVTX) == unix.S_IFREG // a sticky one is a stored link
-	excess := st.Mode & withheld(oldSt.Mode)
+	excess := st.Mode & objstore.Withheld(oldSt.Mode)
 	if !isFile || excess == 0 || !w.tenant.mayChangeMode(&st) {
 		return nil
 	}

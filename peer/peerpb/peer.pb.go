@@ -85,6 +85,7 @@ type Info struct {
 	LinkTarget       []byte                 `protobuf:"bytes,5,opt,name=link_target,json=linkTarget,proto3" json:"link_target,omitempty"`                        // of a symbolic link
 	FileTimeUnixNano int64                  `protobuf:"varint,6,opt,name=file_time_unix_nano,json=fileTimeUnixNano,proto3" json:"file_time_unix_nano,omitempty"` // of a renamed file, or 0
 	WriteId          uint64                 `protobuf:"fixed64,7,opt,name=write_id,json=writeId,proto3" json:"write_id,omitempty"`                               // 0 if unknown
+	Withheld         uint32                 `protobuf:"varint,8,opt,name=withheld,proto3" json:"withheld,omitempty"`                                             // the permissions that a private file denies to the group and to others
 	unknownFields    protoimpl.UnknownFields
 	sizeCache        protoimpl.SizeCache
 }
@@ -164,6 +165,13 @@ func (x *Info) GetFileTimeUnixNano() int64 {
 func (x *Info) GetWriteId() uint64 {
 	if x != nil {
 		return x.WriteId
+	}
+	return 0
+}
+
+func (x *Info) GetWithheld() uint32 {
+	if x != nil {
+		return x.Withheld
 	}
 	return 0
 }
@@ -813,7 +821,7 @@ const file_peer_proto_rawDesc = "" +
 	"peer.proto\x12\x11shardwell.peer.v1\"4\n" +
 	"\x06Bucket\x12\x16\n" +
 	"\x06origin\x18\x01 \x01(\tR\x06origin\x12\x12\n" +
-	"\x04name\x18\x02 \x01(\tR\x04name\"\xd8\x01\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\"\xf4\x01\n" +
 	"\x04Info\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x03R\x04size\x12\x12\n" +
@@ -822,7 +830,8 @@ const file_peer_proto_rawDesc = "" +
 	"\vlink_target\x18\x05 \x01(\fR\n" +
 	"linkTarget\x12-\n" +
 	"\x13file_time_unix_nano\x18\x06 \x01(\x03R\x10fileTimeUnixNano\x12\x19\n" +
-	"\bwrite_id\x18\a \x01(\x06R\awriteId\"P\n" +
+	"\bwrite_id\x18\a \x01(\x06R\awriteId\x12\x1a\n" +
+	"\bwithheld\x18\b \x01(\rR\bwithheld\"P\n" +
 	"\bErrorAge\x12\x1b\n" +
 	"\tage_nanos\x18\x01 \x01(\x03R\bageNanos\x12'\n" +
 	"\x0forigin_requests\x18\x02 \x01(\x03R\x0eoriginRequests\"\xcb\x01\n" +

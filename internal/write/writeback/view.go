@@ -86,6 +86,9 @@ func (c *Client) Head(ctx context.Context, _ objstore.Query, key string) (objsto
 	}
 	info := infoOf(op)
 	info.ETag = c.Resolve(info.ETag) // also makes the worker follow the version
+	if mode := savedOf(op).Mode; mode != 0 && !c.link.Bucket.IsObjectStore() {
+		info.Withheld = objstore.Withheld(mode)
+	}
 	return info, 0, nil
 }
 

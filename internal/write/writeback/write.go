@@ -221,7 +221,7 @@ func copyFrom(op *journal.Op, src objstore.Info, pending *journal.Op) {
 	op.FromVersion = src.ETag
 	op.Size = src.Size
 	op.LinkTarget = src.LinkTarget
-	var saved objstore.Saved
+	saved := objstore.Saved{Mode: objstore.ModeWithout(src.Withheld)}
 	if pending != nil {
 		op.Sum = pending.Sum
 		op.Blob = pending.Blob
