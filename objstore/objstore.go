@@ -50,7 +50,7 @@ type Info struct {
 	FileTime int64
 	// WriteID, if not 0, tells this object from other writes of the same content. A listing omits it.
 	WriteID uint64
-	// Withheld is the result of [Withheld] for a file or directory of a directory origin. A listing omits it.
+	// Withheld is the result of [Withheld] for a file or directory of a directory origin. A listing may omit it.
 	Withheld uint32
 	// LinkTarget is set if the object is a symbolic link. A listing may omit it; see [LinkBytes].
 	LinkTarget string

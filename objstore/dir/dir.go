@@ -162,9 +162,7 @@ func (s *Store) Head(ctx context.Context, key string) (objstore.Info, error) {
 	if hasLinkMark(info) {
 		return s.headLink(key)
 	}
-	head := s.infoOf(key, info)
-	head.Withheld = objstore.Withheld(uint32(info.Mode().Perm()))
-	return head, nil
+	return s.infoOf(key, info), nil
 }
 
 // Get implements [objstore.Store].

@@ -34,6 +34,7 @@ func changeTime(info fs.FileInfo) time.Time {
 
 func (s *Store) infoOf(key string, stat fs.FileInfo) objstore.Info {
 	info := objstore.Info{Key: key, Size: stat.Size(), ETag: etagOf(stat), ModTime: stat.ModTime().UTC()}
+	info.Withheld = objstore.Withheld(uint32(stat.Mode().Perm()))
 	if s.StampsSince == nil {
 		return info
 	}
