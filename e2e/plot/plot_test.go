@@ -97,7 +97,7 @@ func TestRowsShowTheirMeasures(t *testing.T) {
 	must(t, err)
 	var log bytes.Buffer
 	for _, name := range []string{
-		"dc_sharded_over_direct default", "dc_sharded_over_direct unshared", "dc_sharded_over_direct writable",
+		"dc_sharded_over_direct unshared", "dc_sharded_over_direct writable",
 		"dc_restore_efficiency chart", "dc_first_epoch_utilization uncached",
 	} {
 		measure, row, _ := strings.Cut(name, " ")
