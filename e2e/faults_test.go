@@ -22,22 +22,7 @@ import (
 
 // When a third of the requests are throttled, all reads and lookups succeed and the origin sends
 // each byte once.
-//
-// Late responses make the nodes test each other's links. A busy machine can starve a node during such a test, and its
-// files are then downloaded again. One such run is repeated, but a second one fails.
 func TestOriginThrottlesAThirdOfRequests(t *testing.T) {
-	exclusions := readFromThrottledOrigin(t)
-	if len(exclusions) > 0 {
-		t.Logf("repeating the run: %q", exclusions)
-		exclusions = readFromThrottledOrigin(t)
-	}
-	for _, line := range exclusions {
-		t.Error(line)
-	}
-}
-
-// readFromThrottledOrigin checks the origin's traffic unless an owner was excluded. It returns the exclusions.
-func readFromThrottledOrigin(t *testing.T) (exclusions []string) {
 	c := start(t, cluster.Options{Nodes: 3})
 	objects := put(t, c, "d/", 24, 9<<20)
 	status := func(code, retryAfter int) func(*rand.Rand) *origin.Fault {
@@ -55,10 +40,7 @@ func readFromThrottledOrigin(t *testing.T) (exclusions []string) {
 	if err := readAll(dirs, "d/", objects); err != nil {
 		t.Error(err)
 	}
-	exclusions = ownerExclusions(c)
-	if len(exclusions) == 0 {
-		wantOrigin(t, c.Origin, sizeOf(objects), "a third of requests refused")
-	}
+	wantOrigin(t, c.Origin, sizeOf(objects), "a third of requests refused")
 	c.Origin.SetFault(nil)
 	begin := time.Now()
 	more := put(t, c, "e/", 4, 9<<20)
@@ -66,7 +48,6 @@ func readFromThrottledOrigin(t *testing.T) (exclusions []string) {
 	if d := time.Since(begin); d > 30*time.Second {
 		t.Errorf("after the faults ended, 36 MiB took %v: the rate has not recovered", d)
 	}
-	return exclusions
 }
 
 // Truncated and reset responses are resumed, not restarted.

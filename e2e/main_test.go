@@ -208,19 +208,6 @@ func wantOriginAtMost(t *testing.T, o *origin.Origin, most int64, when string) {
 	}
 }
 
-// ownerExclusions returns the log lines in which a node has excluded an owner. Unlike the status, the logs also show
-// exclusions that have expired.
-func ownerExclusions(c *cluster.Cluster) (lines []string) {
-	for _, n := range c.Nodes {
-		for line := range strings.Lines(n.Proc.Output()) {
-			if strings.Contains(line, "excluding a slow member") && !strings.Contains(line, "relay") {
-				lines = append(lines, n.Name+": "+line)
-			}
-		}
-	}
-	return lines
-}
-
 func head(s []string, n int) []string { return s[:min(n, len(s))] }
 
 // command runs a program and returns its combined output.

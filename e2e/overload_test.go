@@ -6,6 +6,7 @@ import (
 	"flag"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 	"syscall"
 	"testing"
@@ -24,6 +25,19 @@ func keepBusy(t *testing.T, count int) {
 		must(t, cmd.Start())
 		t.Cleanup(func() { cmd.Wait() })
 	}
+}
+
+// ownerExclusions returns the log lines in which a node has excluded an owner. Unlike the status, the logs also show
+// exclusions that have expired.
+func ownerExclusions(c *cluster.Cluster) (lines []string) {
+	for _, n := range c.Nodes {
+		for line := range strings.Lines(n.Proc.Output()) {
+			if strings.Contains(line, "excluding a slow member") && !strings.Contains(line, "relay") {
+				lines = append(lines, n.Name+": "+line)
+			}
+		}
+	}
+	return lines
 }
 
 // Three healthy nodes run two epochs and a restore on a machine that has far more work than cores.
