@@ -12,6 +12,8 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/minio/minio-go/v7"
+
 	"github.com/shardwell/shardwell/e2e/origin"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -104,4 +106,75 @@ func testAbandonedArrivalInRenamedDirectory(w writeTest) {
 	w.console(w.a).do(`os.rename("run", "moved"); assert os.listdir("moved") == ["kept"]`)
 	w.wantNoHiddenObjects()
 	w.console(w.b).do(`os.unlink("moved/kept"); os.rmdir("moved"); assert os.listdir() == []`)
+}
+
+// backUp copies the objects under a prefix with their metadata, and deletes nothing.
+func (w writeTest) backUp(from, to string, includes func(key string) bool) {
+	w.Helper()
+	for o := range w.s3.ListObjects(w.Context(), bucket, minio.ListObjectsOptions{Prefix: w.prefix + from, Recursive: true}) {
+		w.ok(o.Err)
+		if strings.HasSuffix(o.Key, "/") || !includes(o.Key) {
+			continue
+		}
+		key := w.prefix + to + strings.TrimPrefix(o.Key, w.prefix+from)
+		_, err := w.s3.CopyObject(w.Context(), minio.CopyDestOptions{Bucket: bucket, Object: key},
+			minio.CopySrcOptions{Bucket: bucket, Object: o.Key})
+		if minio.ToErrorResponse(err).StatusCode != http.StatusNotFound { // a lease has ended
+			w.ok(err)
+		}
+	}
+}
+
+// A backup runs during a rename, and again after it.
+func testBackupOfRename(w writeTest) {
+	const files = 4
+	w.ok(os.Mkdir(w.a+"run", 0o777))
+	w.saveMany("run/tmp", files)
+	reached, release := make(chan struct{}), make(chan struct{})
+	signal := sync.OnceFunc(func() { close(reached) })
+	w.faultWrites(func(_ int64, key string) *origin.Fault {
+		if key != fmt.Sprint("run/final/", files-1) {
+			return nil
+		}
+		signal()
+		return &origin.Fault{Hang: release}
+	})
+	a, b := w.console(w.a), w.console(w.b)
+	a.send(`os.rename("run/tmp", "run/final")`)
+	<-reached
+	all := func(string) bool { return true }
+	seal, _ := objstore.ArrivalKeys(w.prefix + "run/final/")
+	asVersion08 := func(key string) bool { return !strings.HasPrefix(key, seal+"-") }
+	backups := map[string]func(string) bool{"sealed/": all, "unsealed/": asVersion08}
+	for name, includes := range backups {
+		w.backUp("run/", name, includes)
+	}
+	close(release)
+	if got := a.result(); got != "ok" {
+		w.Fatalf("the rename returns %s", got)
+	}
+	w.sync()
+	isWhole := func(dir string) string { return fmt.Sprintf(`assert len(os.listdir(%q)) == %d`, dir, files) }
+	for name := range backups {
+		w.backUp("run/", name, all)
+		w.console(mountOn(w.T, w.c.Nodes[1], bucketURI+w.prefix+name)).do(isWhole("final"))
+		b.do(fmt.Sprintf(`os.makedirs("%sfinal", exist_ok=True); %s`, name, isWhole(name+"final")))
+	}
+	for key := range backups { // its lease would otherwise have to expire
+		for _, dir := range []string{"tmp", "final"} {
+			lease := objstore.TransientKey(w.prefix+key+dir, objstore.ForRemoval)
+			w.ok(w.s3.RemoveObject(w.Context(), bucket, lease, minio.RemoveObjectOptions{}))
+		}
+	}
+	b.do(`os.rename("unsealed/final", "moved"); ` + isWhole("moved"))
+	if slices.Contains(w.flags, peerDurability) {
+		return
+	}
+
+	// The backup replaces the run, so the marker is in its place again. The sources are gone.
+	b.do(`import shutil; shutil.rmtree("run"); shutil.rmtree("sealed/tmp")`)
+	w.backUp("sealed/", "run/", all)
+	b.do(`os.makedirs("run/final", exist_ok=True); import glob`)
+	b.do(fmt.Sprintf(`assert len(glob.glob("run/.shardwell-recovered-*/final/*")) == %d`, files))
+	b.do(`shutil.rmtree("sealed"); assert "sealed" not in os.listdir()`)
 }

@@ -35,7 +35,7 @@ func TestSharedWrites(t *testing.T) {
 		"locks": testSharedLocks, "open-claim": testOpenClaim, "appends": testSharedAppends, "open-files": testOpenFilesSurvive,
 		"arrival": testRenamedDirectoryAppearsWhole, "times": testTimesAcrossNodes, "sqlite": testSharedDatabase,
 		"backups": testBackupsStayInTheirDirectory, "abandoned": testAbandonedArrivalInRenamedDirectory,
-		"moved-lock": testLockInRenamedDirectory,
+		"moved-lock": testLockInRenamedDirectory, "backup-of-rename": testBackupOfRename,
 	} {
 		t.Run(name, func(t *testing.T) { test(newWriteTest(t, c)) })
 		t.Run(name+"-peer", func(t *testing.T) { test(newWriteTest(t, c, peerDurability)) })

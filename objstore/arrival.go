@@ -8,14 +8,15 @@ import (
 	"strings"
 )
 
-// An object store renames a directory by copying its files. Until all are there, the new directory is arriving, and two
-// empty objects hide it from listings:
+// An object store renames a directory by copying its files. Until all are there, the new directory is arriving, and
+// three objects hide it from listings:
 //
-//	run/.shardwell-upload-use-arrival-HASH    the hint, which a listing of run/ finds
-//	run/step-2/!.shardwell-upload-arrival     the marker, which a listing of run/step-2/ finds first
+//	run/.shardwell-upload-use-arrival-HASH          the hint, which a listing of run/ finds
+//	run/.shardwell-upload-use-arrival-HASH-PLACE    the seal, which says where the marker is valid
+//	run/step-2/!.shardwell-upload-arrival           the marker, which a listing of run/step-2/ finds first
 //
-// Only the marker counts, so one deletion reveals the whole directory. Readers need no further request unless they
-// find a hint.
+// One deletion, that of the marker, reveals the whole directory. Readers need no further request unless they find a
+// hint or a marker. A backup can keep all three objects for ever, so [CheckArrival] decides whether a marker counts.
 
 // ArrivalName is the name of the marker. It starts with the first printable character.
 const ArrivalName = "!" + TempPrefix + "arrival"
@@ -25,8 +26,8 @@ const arrivalToken = "\x00arrival?"
 
 const arrivalPurpose = "arrival"
 
-// ArrivalKeys returns the keys of the hint and the marker of dir. They are created in this order, and deleted in the
-// opposite one.
+// ArrivalKeys returns the keys of the hint and the marker of dir. The hint and the seal are created before the marker,
+// and deleted after it.
 func ArrivalKeys(dir string) (hint, marker string) {
 	return TransientKey(dir, arrivalPurpose), dir + ArrivalName
 }
@@ -51,31 +52,60 @@ func isArrivalKey(key string) bool {
 	return name == ArrivalName || strings.HasPrefix(name, TransientPrefix+arrivalPurpose)
 }
 
-// HideArriving returns a function that lists like list, but omits the directories that are arriving. It names them in
-// [Page.Arriving].
-func HideArriving(list ListFunc) ListFunc {
+// HideArriving returns a function that lists like list, but omits the directories that are arriving in b. It names
+// them in [Page.Arriving]. stored lists b as it is, with any prefix and delimiter.
+func HideArriving(b Bucket, list, stored ListFunc) ListFunc {
 	return func(ctx context.Context, req ListRequest) (Page, error) {
 		var a arrivals
 		req.Token = a.decode(req.Token)
-		page, err := list(ctx, req)
-		if err != nil {
-			return page, err
+		for {
+			page, err := list(ctx, req)
+			if err != nil {
+				return page, err
+			}
+			a.note(page)
+			if len(a.hints)+len(a.dirs)+len(a.marked) == 0 {
+				return page, nil
+			}
+			if err := a.checkHints(ctx, list, page.Prefixes); err != nil {
+				return Page{}, err
+			}
+			known := len(a.shown)
+			if err := a.checkMarkers(ctx, b, stored); err != nil {
+				return Page{}, err
+			}
+			if len(a.shown) == known { // otherwise the page may be from before a directory was complete
+				return a.filter(req, page), nil
+			}
 		}
-		a.note(page)
-		if len(a.hints)+len(a.dirs) == 0 {
-			return page, nil
-		}
-		if err := a.checkHints(ctx, list, page.Prefixes); err != nil {
-			return Page{}, err
-		}
-		return a.filter(req, page), nil
 	}
 }
 
 // arrivals holds what a listing has found so far.
 type arrivals struct {
-	hints []string // keys
-	dirs  []string // that have a marker
+	hints  []string // keys
+	marked []string // directories with a marker that is yet to be checked
+	dirs   []string // that are hidden
+	shown  []string // directories whose marker does not count
+}
+
+func (a *arrivals) checkMarkers(ctx context.Context, b Bucket, stored ListFunc) error {
+	for _, dir := range a.marked {
+		if slices.Contains(a.shown, dir) || slices.Contains(a.dirs, dir) {
+			continue
+		}
+		arrival, err := CheckArrival(ctx, b, stored, dir)
+		switch {
+		case err != nil:
+			return err
+		case arrival.IsHidden:
+			a.dirs = append(a.dirs, dir)
+		default:
+			a.shown = append(a.shown, dir)
+		}
+	}
+	a.marked = nil
+	return nil
 }
 
 // decode restores a from a page token, and returns the origin's token.
@@ -97,8 +127,8 @@ func (a *arrivals) note(page Page) {
 		}
 		dir, isMarker := strings.CutSuffix(object.Key, ArrivalName)
 		if isMarker {
-			a.dirs = append(a.dirs, dir)
-		} else {
+			a.marked = append(a.marked, dir)
+		} else if !slices.Contains(a.hints, object.Key) {
 			a.hints = append(a.hints, object.Key)
 		}
 	}
@@ -108,7 +138,7 @@ func (a *arrivals) note(page Page) {
 func (a *arrivals) checkHints(ctx context.Context, list ListFunc, dirs []string) error {
 	for _, dir := range dirs {
 		hint, _ := ArrivalKeys(dir)
-		if !slices.Contains(a.hints, hint) {
+		if !slices.Contains(a.hints, hint) || slices.Contains(a.shown, dir) || a.hides(dir) {
 			continue
 		}
 		first, err := list(ctx, ListRequest{Prefix: dir, Delimiter: "/", Limit: 1})

@@ -11,6 +11,8 @@ import (
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
 
+var home = objstore.Bucket{Origin: "https://home", Name: "data"}
+
 func namesIn(t *testing.T, list objstore.ListFunc, req objstore.ListRequest) (names []string) {
 	for page, err := range objstore.Pages(t.Context(), list, req) {
 		if err != nil {
@@ -37,13 +39,23 @@ func TestListingsOmitArrivingDirectories(t *testing.T) {
 			dir := fmt.Sprint([]string{"", "run/"}[rng.IntN(2)], "step", i, "/")
 			prefixes = append(prefixes, dir)
 			hint, marker := objstore.ArrivalKeys(dir)
-			state := rng.IntN(3) // ordinary, revealed with a hint left behind, or arriving
-			for _, key := range []string{hint, marker}[:state] {
+			states := [][]string{
+				{hint, home.ArrivalSeal(dir), marker}, // arriving
+				nil,
+				{hint, home.ArrivalSeal(dir)}, // revealed
+				// The rest are backups.
+				{hint, marker},
+				{hint, objstore.Bucket{Origin: home.Origin, Name: "original"}.ArrivalSeal(dir), marker},
+				{hint, objstore.Bucket{Origin: "https://original", Name: home.Name}.ArrivalSeal(dir), marker},
+				{hint, strings.TrimPrefix(home.ArrivalSeal("original/"+dir), "original/"), marker},
+			}
+			state := rng.IntN(len(states)) * rng.IntN(2)
+			for _, key := range states[state] {
 				actual.Put(key, nil)
 			}
 			for _, name := range []string{"a", "b", "sub/c", "z"}[:1+rng.IntN(4)] {
 				actual.Put(dir+name, nil)
-				if state < 2 {
+				if state > 0 {
 					expected.Put(dir+name, nil)
 				}
 			}
@@ -53,10 +65,37 @@ func TestListingsOmitArrivingDirectories(t *testing.T) {
 		}
 		for _, prefix := range prefixes {
 			req := objstore.ListRequest{Prefix: prefix, Delimiter: []string{"", "/"}[rng.IntN(2)], Limit: rng.IntN(4)}
-			got, want := namesIn(t, objstore.HideArriving(actual.List), req), namesIn(t, expected.List, req)
+			got, want := namesIn(t, objstore.HideArriving(home, actual.List, actual.List), req), namesIn(t, expected.List, req)
 			if !slices.Equal(got, want) {
 				t.Fatalf("seed %d, %+v: got %q, want %q", seed, req, got, want)
 			}
+		}
+	}
+}
+
+// A marker without a seal hides its directory only while that lacks files of a source that is being renamed.
+func TestUnsealedMarkerHidesOnlyAnIncompleteDirectory(t *testing.T) {
+	hint, marker := objstore.ArrivalKeys("final/")
+	lease := objstore.TransientKey("tmp", objstore.ForRemoval)
+	for keys, isHidden := range map[string]bool{
+		"":                                     true,
+		"final/":                               false,
+		"final/a":                              false,
+		"final/a tmp/a tmp/b":                  false,
+		"final/a tmp/ tmp/a tmp/b " + lease:    true,
+		"final/a tmp/ tmp/a " + lease:          false,
+		"final/a final/b tmp/a " + lease:       false,
+		"final/a tmp/b tmp/c " + lease:         false,
+		"final/ final/a tmp/a tmp/b " + lease:  false,
+		"final/d/a tmp/d/a tmp/d/e/f " + lease: true,
+	} {
+		mem := objstoretest.NewMem()
+		for _, key := range append(strings.Fields(keys), hint, marker) {
+			mem.Put(key, nil)
+		}
+		names := namesIn(t, objstore.HideArriving(home, mem.List, mem.List), objstore.ListRequest{Delimiter: "/"})
+		if slices.Contains(names, "final/") == isHidden {
+			t.Errorf("with %s, the listing has %q", keys, names)
 		}
 	}
 }

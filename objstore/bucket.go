@@ -164,7 +164,7 @@ func (m boundMetadata) List(ctx context.Context, q Query, req ListRequest) (Page
 		return page, err
 	}
 	if !q.ShowArriving {
-		list = HideArriving(list)
+		list = HideArriving(q.Bucket, list, list)
 	}
 	page, err := list(ctx, req)
 	return page, oldest, err

@@ -22,10 +22,10 @@ func TransientKey(key, purpose string) string {
 	return fmt.Sprintf("%s%s%s-%.12x", dir, TransientPrefix, purpose, sha256.Sum256([]byte(name)))
 }
 
-// IsTransient reports whether key is a result of [TransientKey].
+// IsTransient reports whether key is a result of [TransientKey], or the marker of an arriving directory.
 func IsTransient(key string) bool {
 	_, name := path.Split(key)
-	return strings.HasPrefix(name, TransientPrefix)
+	return strings.HasPrefix(name, TransientPrefix) || name == ArrivalName
 }
 
 // Leases reads and writes the small objects with which mounts exclude each other. Unlike a [Register], it works on

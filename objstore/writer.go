@@ -53,7 +53,8 @@ type Namespace interface {
 	// copied in [CopyOrder] and then deleted from the source in reverse order. The destination stays hidden until it is
 	// complete (see [HideArriving]), and repeating an interrupted call completes the move.
 	MoveDir(ctx context.Context, from, to string, guard Guard) ([]Moved, error)
-	// ClearArrival deletes the hidden copies that an unfinished MoveDir has left in dir, if any.
+	// ClearArrival removes the marker and the hidden copies that an unfinished MoveDir has left in dir, if any. It
+	// never deletes the only copy of a file.
 	ClearArrival(ctx context.Context, dir string, guard Guard) error
 
 	// AbortUploads frees the unfinished uploads under dir that started before the given time.

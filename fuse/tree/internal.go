@@ -24,7 +24,7 @@ const (
 func IsInternal(path string) bool {
 	for name := range strings.SplitSeq(path, "/") {
 		isUploadState := strings.HasPrefix(name, objstore.JournalName) || strings.HasPrefix(name, objstore.TempPrefix)
-		if isUploadState || name == UnsavedDir || name == SnapshotDir {
+		if isUploadState || name == objstore.ArrivalName || name == UnsavedDir || name == SnapshotDir {
 			return true
 		}
 	}

@@ -18,8 +18,8 @@ import (
 // The purposes of the leases of a name, besides [objstore.ForLocks]. They do not exclude each other. See "Leases" in
 // docs/design/writes.md.
 const (
-	forCreation = "create" // O_EXCL, until the file is stored
-	forRemoval  = "remove" // unlink, rmdir, the source of a rename, and the target of a directory's
+	forCreation = "create"            // O_EXCL, until the file is stored
+	forRemoval  = objstore.ForRemoval // unlink, rmdir, the source of a rename, and the target of a directory's
 )
 
 const (

@@ -110,14 +110,19 @@ func (r renamer) moveObjects(dir *node, to string, e exclusion) (moves []objstor
 		}
 		return err
 	}
-	for cleared := s.key + "/"; ; {
+	for cleared := ""; ; {
 		err = r.objects.removeFrom(r.ctx, s.Rename.OldParent, move)
 		inner, isArriving := errors.AsType[*objstore.ArrivingError](err)
 		if !isArriving || inner.Dir == cleared {
 			return moves, err
 		}
 		cleared = inner.Dir
-		if err := r.clearArrival(r.ctx, strings.TrimSuffix(cleared, "/")); err != nil {
+		if cleared == s.key+"/" { // a backup has brought the marker, and e has the lease already
+			err = r.origin.modify(func(w objstore.Namespace) error { return w.ClearArrival(r.ctx, cleared, e.guard) })
+		} else {
+			err = r.clearArrival(r.ctx, strings.TrimSuffix(cleared, "/"))
+		}
+		if err != nil {
 			return nil, err
 		}
 	}

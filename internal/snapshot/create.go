@@ -220,7 +220,7 @@ func (c *Client) newScanner(ctx context.Context, sources []config.URI, opts Reco
 		}
 		s.list, err = s.store.List, nil
 	}
-	s.list = refuseSkipped(objstore.HideArriving(s.list))
+	s.list = refuseSkipped(objstore.HideArriving(bucket, s.list, s.store.List))
 	return s, err
 }
 

@@ -30,7 +30,7 @@ func (p *Pool) TenantWriter(b objstore.Bucket, id chunk.Identity, tenant string)
 	}
 	cfg := writer.Config{
 		Gate: p.gate(b, cmp.Or(tenant, p.tenantOf(b, id))), Timeout: p.cfg.Timeout, Stats: &p.writes,
-		Budget: p.cfg.Budget, MaxParts: p.limit.Slots() / 2,
+		Budget: p.cfg.Budget, MaxParts: p.limit.Slots() / 2, Place: b,
 	}
 	switch store := store.(type) {
 	case *s3.Store:

@@ -88,7 +88,7 @@ func (w *Writer) MoveDir(ctx context.Context, from, to string, guard objstore.Gu
 		return nil, err
 	}
 	var hiding errgroup.Group
-	hiding.Go(func() error { return w.hide(ctx, to) })
+	hiding.Go(func() error { return w.hide(ctx, from, to) })
 	markers, err := w.statMarkers(ctx, dirs)
 	if err := cmp.Or(hiding.Wait(), err); err != nil {
 		return nil, err

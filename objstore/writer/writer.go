@@ -43,8 +43,9 @@ type Config struct {
 	Gate     objstore.Gate // if nil, requests have no limits and are retried for Timeout
 	Timeout  time.Duration // for the response to one request, which may wait for a copy
 	Stats    *objstore.WriteStats
-	Budget   *budget.Budget // for Load
-	MaxParts int            // limits the concurrent parts of one upload; values below 32 count as 32
+	Budget   *budget.Budget  // for Load
+	MaxParts int             // limits the concurrent parts of one upload; values below 32 count as 32
+	Place    objstore.Bucket // as readers name the bucket; see [objstore.Bucket.ArrivalSeal]
 }
 
 // WaitN implements [objstore.Gate].
@@ -209,7 +210,7 @@ func (w *Writer) MakeDir(ctx context.Context, dir string) error {
 // time unchanged. Every node of a job creates the same directory, and GCS can replace an object only once per second.
 func (w *Writer) MakeDirAt(ctx context.Context, dir string, made time.Time) error {
 	c := Write{Key: dir, MayReplace: true, Metadata: Metadata{User: map[string]string{MadeMark: formatTime(made)}}}
-	return w.putEmpty(ctx, c)
+	return w.putText(ctx, c, "")
 }
 
 func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339Nano) }

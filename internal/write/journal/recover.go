@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"fmt"
 	"maps"
-	"path"
 	"slices"
 	"strings"
 
@@ -55,8 +54,7 @@ func (s *State) intactFiles(lost map[string]bool) map[string]Entry {
 		if !op.Done && op.Kind == Delete && isRenamed[op.Key] {
 			delete(files, op.Key)
 		}
-		hidesArrival := objstore.IsTransient(op.Key) || path.Base(op.Key) == objstore.ArrivalName
-		if op.Done || hidesArrival || (op.Kind != Put && op.Kind != Copy) {
+		if op.Done || objstore.IsTransient(op.Key) || (op.Kind != Put && op.Kind != Copy) {
 			continue
 		}
 		isLost[op.Key] = lost[op.ID] || (op.Kind == Copy && isLost[op.From])

@@ -200,7 +200,8 @@ func (c *Client) moveTree(ctx context.Context, v *journal.View, from, to string,
 	renamed := func(key string) objstore.Info { return objstore.Info{Key: to + key[len(from):]} }
 	pending := v.PendingUnder(from)
 	hint, marker := objstore.ArrivalKeys(to)
-	ops = append(ops, c.putEmpty(hint), c.putEmpty(marker))
+	seal := c.link.Bucket.ArrivalSeal(to)
+	ops = append(ops, c.putEmpty(hint), c.putEmpty(seal), c.putEmpty(marker))
 	for _, f := range files {
 		if objstore.IsTransient(f.Key) {
 			continue
@@ -214,6 +215,7 @@ func (c *Client) moveTree(ctx context.Context, v *journal.View, from, to string,
 		ops = append(ops, c.newOp(journal.MakeDir, renamed(dir)))
 	}
 	ops = append(ops, c.newOp(journal.Delete, objstore.Info{Key: marker}))
+	ops = append(ops, c.newOp(journal.Delete, objstore.Info{Key: seal}))
 	ops = append(ops, c.newOp(journal.Delete, objstore.Info{Key: hint}))
 	ops = append(ops, c.newOp(journal.MakeDir, objstore.Info{Key: to}))
 	for _, f := range slices.Backward(files) {

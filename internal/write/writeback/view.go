@@ -103,7 +103,8 @@ const restartToken = "\x00restart"
 func (c *Client) List(
 	ctx context.Context, _ objstore.Query, req objstore.ListRequest,
 ) (objstore.Page, time.Duration, error) {
-	page, err := objstore.HideArriving(c.listAll)(ctx, req)
+	stored := objstore.ListWith(c.metadata, objstore.Query{Bucket: c.link.Bucket, ShowArriving: true})
+	page, err := objstore.HideArriving(c.link.Bucket, c.listAll, stored)(ctx, req)
 	return page, 0, err
 }
 
