@@ -107,7 +107,8 @@ func testInterruptedLockShowsCurrentContent(w writeTest) {
 }
 
 // SEMANTICS D47: The locks of a killed process are released at once, and those of a lost node within a minute. A holder
-// that has lost a lock to another node gets ESTALE when it stores, renames or deletes a file, and when it unlocks.
+// that has lost an exclusive lock to another node gets ESTALE when it stores, renames or deletes a file, and when it
+// unlocks.
 func TestLostNode(t *testing.T) {
 	w := newWriteTest(t, start(t, cluster.Options{Nodes: 2}))
 	a, b := w.console(w.a), w.console(w.b)
@@ -181,4 +182,34 @@ func testSharedDatabase(w writeTest) {
 	creator.do(insert)
 	remote.do(fmt.Sprintf(count, 3))
 	local.do(fmt.Sprintf(count, 3))
+}
+
+// Another node removes or renames directories in which trainers hold locks and temporary files.
+func TestSavesOutlastTheDirectoryOfALock(t *testing.T) {
+	w := newWriteTest(t, start(t, cluster.Options{Nodes: 2}))
+	const shared = `held = open(d + "/data"); flock(held, LOCK_SH)`
+	const temporary = `import tempfile; held = tempfile.NamedTemporaryFile(dir=d)`
+	const exclusive = `held = open(d + "/data"); flock(held, LOCK_EX)`
+	const remove, rename = `shutil.rmtree(d)`, `os.rename(d, d + ".old")`
+	const makeAgain = `; os.mkdir(d)`
+	cases := [][2]string{
+		{shared, remove}, {shared, rename}, {shared, remove + makeAgain},
+		{temporary, remove}, {temporary, rename}, {temporary, rename + makeAgain},
+		{exclusive, rename}, {exclusive, rename + makeAgain},
+	}
+	cleaner := w.console(w.b)
+	var trainers []*console
+	for i, c := range cases {
+		trainer := w.console(w.a)
+		trainers = append(trainers, trainer)
+		trainer.do(fmt.Sprintf(`d = "cache%d"; os.mkdir(d); open(d + "/data", "w").close(); %s`, i, c[0]))
+		cleaner.do(fmt.Sprintf(`import shutil; d = "cache%d"; %s`, i, c[1]))
+	}
+	time.Sleep(13 * time.Second) // until a renewal has missed the leases
+	for _, trainer := range trainers {
+		trainer.do(`f = open(d + ".tmp", "w"); f.write("saved"); f.close(); os.rename(d + ".tmp", d + ".pt")`)
+	}
+	for i := range cases {
+		w.want(fmt.Sprint("cache", i, ".pt"), "saved")
+	}
 }

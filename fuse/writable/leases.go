@@ -125,9 +125,10 @@ func (c *core) releaseLease(key string, delay time.Duration) {
 	})
 }
 
-// fence returns errLostLease if the calling thread relies on a lock or a claim that this mount has lost. It does so if
-// it has the locked file open, or if that is the file changed, which may be nil. fence costs no request while all
-// leases have been renewed in time.
+// fence returns errLostLease if the calling thread relies on a lock or a claim that this mount has lost. Any loss
+// counts for the file changed, which may be nil. A loss counts for all files if the thread has the locked file open,
+// the lock is exclusive, and another mount may have taken it over. fence costs no request while all leases have been
+// renewed in time.
 func (c *core) fence(ctx context.Context, thread uint32, changed *node) error {
 	doubtful := c.locks.doubtful(c.leases)
 	for _, n := range c.nodes.beingWritten() {
@@ -136,29 +137,41 @@ func (c *core) fence(ctx context.Context, thread uint32, changed *node) error {
 			continue
 		}
 		if key := objstore.TransientKey(s.key, forCreation); c.leases.Doubts(key) {
-			doubtful = append(doubtful, leaseUse{node: n, key: key})
+			doubtful = append(doubtful, leaseUse{node: n, key: key, isExclusive: true})
 		}
 	}
 	doubtful = slices.DeleteFunc(doubtful, func(u leaseUse) bool {
-		return u.node != changed && !c.hasOpen(thread, u.node)
+		return u.node != changed && (!u.isExclusive || !c.hasOpen(thread, u.node))
 	})
 	for _, use := range doubtful {
+		key := c.nodes.state(use.node).key
 		err := c.leases.With(ctx, use.key, func(l *lease.Lease) error { return l.Verify(ctx) })
-		if use.isLost || errors.Is(err, lease.ErrLost) {
-			return fmt.Errorf("%q: %w", c.nodes.state(use.node).key, errLostLease)
+		if use.isLost {
+			err = lease.ErrLost
 		}
-		if err != nil {
+		switch {
+		case err == nil:
+		case !errors.Is(err, lease.ErrLost):
 			return err
+		case use.node == changed || !c.wentWithDirectory(ctx, key, err):
+			return fmt.Errorf("%q: %w", key, errLostLease)
 		}
 	}
 	return nil
 }
 
+// wentWithDirectory reports whether loss, the error of the lease for key, comes from the removal or rename of its
+// directory. As on a local disk, the holder then goes on.
+func (c *core) wentWithDirectory(ctx context.Context, key string, loss error) bool {
+	return errors.Is(loss, lease.ErrRemoved) || errors.Is(c.checkParent(ctx, key), errNoParent)
+}
+
 // A leaseUse is a file whose locks or claim depend on a lease.
 type leaseUse struct {
-	node   *node
-	key    string
-	isLost bool // whatever the lease says
+	node        *node
+	key         string
+	isExclusive bool
+	isLost      bool // whatever the lease says
 }
 
 // hasOpen reports whether a thread is known to have a descriptor of n.

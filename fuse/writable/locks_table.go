@@ -218,7 +218,11 @@ func (t *lockTable) doubtful(leases *lease.Table) (uses []leaseUse) {
 	defer t.mu.Unlock()
 	for n, f := range t.byNode {
 		if f.isLost || (!isPrivate(f.name) && leases.Doubts(f.name)) {
-			uses = append(uses, leaseUse{node: n, key: f.name, isLost: f.isLost})
+			use := leaseUse{node: n, key: f.name, isLost: f.isLost}
+			for l := range f.slots {
+				use.isExclusive = use.isExclusive || l.Exclusive
+			}
+			uses = append(uses, use)
 		}
 	}
 	return uses

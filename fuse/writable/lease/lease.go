@@ -26,6 +26,10 @@ const trustedAge = time.Second
 // ErrLost reports that another mount has taken over a hold that was not renewed in time.
 var ErrLost = errors.New("another node has taken over the lock")
 
+// ErrRemoved is an [ErrLost] for a hold that has vanished before it expired. No mount can have taken it over, so the
+// lease has been deleted with its directory.
+var ErrRemoved = fmt.Errorf("%w, or removed its directory", ErrLost)
+
 // A Conflict is the error for ranges that another mount holds.
 type Conflict struct {
 	Range
@@ -54,7 +58,7 @@ type Lease struct {
 
 	turn    chan struct{} // semaphore of one; guards the fields below
 	held    []Range
-	isLost  bool
+	loss    error  // ErrLost or ErrRemoved, until the mount has given up all ranges
 	forget  func() // set while the origin may have a hold
 	changes uint64 // counts the calls that set held
 	ending  bool   // ReleaseAfter was the last of them
@@ -83,8 +87,8 @@ func (l *Lease) Hold(ctx context.Context, ranges []Range) error {
 	if l.ending { // the caller does not rely on what was about to be released
 		l.set(nil)
 	}
-	if l.isLost {
-		return ErrLost
+	if l.loss != nil {
+		return l.loss
 	}
 	if slices.Equal(ranges, l.held) {
 		return l.Verify(ctx)
@@ -102,8 +106,8 @@ func (l *Lease) Reduce(ctx context.Context, ranges []Range) error {
 	isUnchanged := len(ranges) > 0 && slices.Equal(ranges, l.held)
 	var err error
 	switch {
-	case l.isLost:
-		err = ErrLost
+	case l.loss != nil:
+		err = l.loss
 	case l.forget != nil && !isUnchanged:
 		err = l.write(ctx, ranges)
 	}
@@ -115,7 +119,9 @@ func (l *Lease) Reduce(ctx context.Context, ranges []Range) error {
 
 func (l *Lease) set(ranges []Range) {
 	l.held = ranges
-	l.isLost = l.isLost && len(ranges) > 0
+	if len(ranges) == 0 {
+		l.loss = nil
+	}
 	l.ending = false
 	l.changes++
 }
@@ -142,8 +148,8 @@ func (l *Lease) ReleaseAfter(delay time.Duration) {
 // Verify returns nil if no other mount can have taken over the mount's ranges. It renews an old hold to find out.
 func (l *Lease) Verify(ctx context.Context) error {
 	switch {
-	case l.isLost:
-		return ErrLost
+	case l.loss != nil:
+		return l.loss
 	case len(l.held) == 0 || l.isCertain():
 		return nil
 	}
@@ -267,9 +273,12 @@ func (l *Lease) attempt(ctx context.Context, ranges []Range) error {
 	isOwnRelease := len(ranges) == 0 && l.isCertain() // whose response was lost
 	switch {
 	case !isListed && len(l.held) > 0 && !isOwnRelease:
-		l.isLost = true
+		l.loss = ErrLost
+		if l.isCertain() {
+			l.loss = ErrRemoved
+		}
 		l.drop()
-		return ErrLost
+		return l.loss
 	case l.mayDelete(ranges):
 		return l.delete(ctx)
 	case len(ranges) == 0 && !isListed && (len(l.record) > 0 || l.version == ""):

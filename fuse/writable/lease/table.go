@@ -151,7 +151,7 @@ func (t *Table) idle() (leases []*Lease) {
 		case l.refs > 0:
 		case l.forget != nil:
 			leases = append(leases, l)
-		case !l.isLost && time.Since(l.usedAt) > tendInterval:
+		case l.loss == nil && time.Since(l.usedAt) > tendInterval:
 			delete(t.byKey, key)
 		}
 	}
