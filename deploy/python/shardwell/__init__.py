@@ -1,17 +1,24 @@
-"""Tell a Shardwell mount which shards to prefetch.
+"""Load training data from a Shardwell mount, and tell the mount what to prefetch.
 
 Prefetching is a hint: paths outside a mount are ignored, and so are errors from
 the mount. Invalid arguments raise TypeError or ValueError.
 """
 
 import collections
+import hashlib
+import importlib
 import itertools
 import os
 import platform
 import re
 import sys
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Literal, overload
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, Literal, overload
+
+if TYPE_CHECKING:
+    from ._loader import Loader as Loader
+    from ._sampler import Sampler as Sampler
+    from ._stages import stage as stage
 
 __all__ = ["prefetch", "plan", "ahead", "plans", "expand"]
 __version__ = "0.8.0"
@@ -29,6 +36,15 @@ _AHEAD = 256  # size of the sliding plan, in shards
 type _Path = str | bytes | os.PathLike[str] | os.PathLike[bytes]
 type _Shard = _Path | dict[str, Any]  # a dict has its path under "url"
 
+# These names need torch, so they are imported on first use and are not in __all__.
+_LAZY = {"Loader": "._loader", "Sampler": "._sampler", "stage": "._stages"}
+
+
+def __getattr__(name: str) -> Any:
+    if name not in _LAZY:
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return getattr(importlib.import_module(_LAZY[name], __name__), name)
+
 
 def prefetch(dataset: Any, *, shuffle: bool | Literal["node"] = False) -> Any:
     """Return a copy of a wds.WebDataset or wds.DataPipeline that prefetches its shards.
@@ -39,6 +55,9 @@ def prefetch(dataset: Any, *, shuffle: bool | Literal["node"] = False) -> Any:
     "node", each node keeps its shards in every epoch, and they are permuted among
     its ranks. The node is known from LOCAL_RANK and LOCAL_WORLD_SIZE, which torchrun
     sets. Without them, each rank keeps its shards.
+
+    Pass the result to shardwell.Loader, which reads most shards on the node that
+    caches them and resumes exactly, or to any DataLoader.
 
     An unseeded shuffle before a split raises ValueError. So does a missing or
     repeated split, when iteration starts.
@@ -173,6 +192,12 @@ def _range(first: str, last: str, step: int) -> Iterator[str]:
     width = max(len(first), len(last)) if padded else 0
     direction = -1 if read(last) < read(first) else 1
     return (write(n).zfill(width) for n in range(read(first), read(last) + direction, step * direction))
+
+
+def _fingerprint(paths: Sequence[str]) -> str:
+    """Return a hash of the paths that does not depend on the mount point."""
+    top = os.path.commonprefix(paths).rfind("/") + 1
+    return hashlib.sha256("\0".join(path[top:] for path in paths).encode(errors="replace")).hexdigest()[:16]
 
 
 def _label(rank: int | None = None) -> str:

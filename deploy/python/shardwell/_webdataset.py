@@ -1,16 +1,19 @@
 """WebDataset integration. Importing this module requires torch and webdataset."""
 
+import bisect
+import collections
 import functools
 import itertools
 import os
 import random
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import torch
 import webdataset as wds
 
-from . import _ahead, _label, ahead
+from . import _ahead, _fingerprint, _label, _stateful, ahead
+from ._stages import function, invoke, is_buffer_shuffle, shuffles
 
 
 def prefetch(dataset: Any, shuffle: bool | str) -> wds.DataPipeline:
@@ -27,39 +30,46 @@ def prefetch(dataset: Any, shuffle: bool | str) -> wds.DataPipeline:
         raise ValueError("cannot find the stage that opens shards; put shardwell.ahead before it instead")
     shards = _Shards(stages[0], stages[1:opener], shuffle)
     result = dataset.compose()
+    result.__class__ = _resumable(type(result))
     result.pipeline = [shards, *stages[opener:]]
     result.set_epoch = shards.set_epoch
     return result
 
 
-def _function(stage: Any) -> Any:
-    """Return the function behind a curried stage such as wds.shuffle(100)."""
-    if isinstance(stage, functools.partial):
-        return stage.func
-    return stage.f if isinstance(stage, wds.filters.FilterFunction) else stage
+@functools.cache
+def _resumable(base: type[wds.DataPipeline]) -> type:
+    """Return a subclass of base whose iterators have a state, even if stages are added later."""
+    if base.__iter__ is not wds.DataPipeline.__iter__:
+        return base
+
+    def iterate(self: Any) -> Iterator[Any]:
+        return _stateful.iterate(self)
+
+    def reduce(self: Any, protocol: int) -> Any:
+        if type(self) is not subclass:
+            return object.__reduce_ex__(self, protocol)
+        return _new_resumable, (base,), vars(self)
+
+    subclass = type(base.__name__, (base,), {"__iter__": iterate, "__reduce_ex__": reduce})
+    return subclass
+
+
+def _new_resumable(base: type[wds.DataPipeline]) -> Any:
+    return object.__new__(_resumable(base))
 
 
 def _opens_shards(stage: object) -> bool:
-    return isinstance(stage, (wds.cache.StreamingOpen, wds.cache.FileCache)) or _function(stage) in (
+    return isinstance(stage, (wds.cache.StreamingOpen, wds.cache.FileCache)) or function(stage) in (
         wds.tariterators.tarfile_samples,
         wds.tariterators.url_opener,
     )
-
-
-def _is_buffer_shuffle(stage: object) -> bool:
-    """Report whether stage was made by wds.shuffle."""
-    return _function(stage) is _function(wds.shuffle())
-
-
-def _shuffles(stage: object) -> bool:
-    return _is_buffer_shuffle(stage) or isinstance(stage, wds.detshuffle)
 
 
 def _unseeded(stage: object) -> bool:
     """Report whether stage may order shards differently in each process."""
     if isinstance(stage, wds.SimpleShardList):
         return isinstance(stage.seed, float)  # seed=True becomes the current time
-    return _is_buffer_shuffle(stage) and getattr(stage, "kw", {}).get("seed") is None
+    return is_buffer_shuffle(stage) and getattr(stage, "kw", {}).get("seed") is None
 
 
 def _ranks_of_node(rank: int, ranks: int) -> range:
@@ -87,13 +97,16 @@ def _shuffle_within_node(order: list[dict[str, Any]], epoch: int, rank: int, ran
 class _Shards(torch.utils.data.IterableDataset):
     """The part of a pipeline that yields one worker's shard names."""
 
-    def __init__(self, source: object, stages: list[object], shuffle: bool | str) -> None:
+    def __init__(self, source: Any, stages: list[object], shuffle: bool | str) -> None:
         self.source, self.shuffle = source, shuffle
         self.resampled = isinstance(source, wds.ResampledShards)
         self.stages = [wds.split_by_node if s is wds.single_node_only else s for s in stages]
         self.parent_rank = (0, 1)
         # Shared memory lets set_epoch reach persistent workers.
         self.epoch = torch.zeros((), dtype=torch.int64).share_memory_()
+        self.is_numbered = torch.tensor(bool(shuffle), device="cpu").share_memory_()  # the program counts the epochs
+        self.selected_epoch: int | None = None  # for a Loader
+        self.passes = 0  # in this process
 
         if shuffle and not isinstance(source, wds.SimpleShardList):
             raise ValueError(f"shuffle={shuffle!r} needs a fixed list of shards, not {type(source).__name__}")
@@ -102,7 +115,7 @@ class _Shards(torch.utils.data.IterableDataset):
         if self.resampled:
             return
         for i, stage in enumerate(self.stages):
-            splits = _function(stage) in (wds.split_by_node, wds.split_by_worker)
+            splits = function(stage) in (wds.split_by_node, wds.split_by_worker)
             if splits and any(map(_unseeded, [source, *stages[:i]])):
                 raise ValueError(
                     "shards are shuffled without a seed before they are split, so some would be skipped and "
@@ -112,16 +125,19 @@ class _Shards(torch.utils.data.IterableDataset):
     def set_epoch(self, epoch: int) -> None:
         """Select the shard order. Every rank must pass the same epoch."""
         self.epoch.fill_(epoch)
+        self.is_numbered.fill_(True)
+        self.selected_epoch = epoch
 
     def __getstate__(self) -> dict[str, Any]:
         # Spawned workers do not inherit the process group, so send them the rank.
-        return {**self.__dict__, "parent_rank": self._rank()}
+        return {**self.__dict__, "parent_rank": self.rank()}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         self.__dict__.update(state)
         self.epoch.share_memory_()
+        self.is_numbered.share_memory_()
 
-    def _rank(self) -> tuple[int, int]:
+    def rank(self) -> tuple[int, int]:
         rank, ranks, _, _ = wds.utils.pytorch_worker_info()
         if ranks == 1 and torch.utils.data.get_worker_info() is not None:
             return self.parent_rank
@@ -129,18 +145,78 @@ class _Shards(torch.utils.data.IterableDataset):
 
     def _check_split(self, ranks: int, workers: int) -> None:
         splitters = {wds.split_by_node: ranks, wds.split_by_worker: workers}
-        custom = any(s not in list(splitters) and not _shuffles(s) for s in self.stages)
-        if custom or not isinstance(self.source, wds.SimpleShardList):
+        if not self.is_plain():
             return  # the caller's own code may do the splitting
         for splitter, readers in splitters.items():
             if readers > 1 and self.stages.count(splitter) != 1:
                 raise ValueError(f"with {readers} readers, the pipeline needs exactly one wds.{splitter.__name__}")
 
+    def is_plain(self) -> bool:
+        """Report whether a fixed list of shards is only split and shuffled."""
+        known = all(s is wds.split_by_node or s is wds.split_by_worker or shuffles(s) for s in self.stages)
+        return known and isinstance(self.source, wds.SimpleShardList)
+
+    def is_random(self) -> bool:
+        """Report whether the shards are not a fixed list, or are drawn from it with replacement."""
+        resamples = any(function(s) is wds.shardlists.resampled_ for s in self.stages)
+        return resamples or not isinstance(self.source, wds.SimpleShardList)
+
+    @functools.cached_property
+    def urls(self) -> list[str]:
+        """The fixed list, sorted. A saved state refers to a shard by its index here."""
+        return sorted(self.source.urls)
+
+    @functools.cached_property
+    def fingerprint(self) -> str:
+        return _fingerprint(self.urls)
+
+    def indexes_of(self, urls: Iterable[str]) -> list[int]:
+        """Return the index of each URL. One that is listed several times gets a new index each time."""
+        repeats: collections.Counter[str] = collections.Counter()
+        indexes = []
+        for url in urls:
+            indexes.append(bisect.bisect_left(self.urls, url) + repeats[url])
+            repeats[url] += 1
+        return indexes
+
+    def order(self, epoch: int, seed: int) -> list[int]:
+        """Return the indexes of all shards, before they are split."""
+        if not self.shuffle:
+            return self.indexes_of(shard["url"] for shard in self.source)
+        order = list(range(len(self.urls)))
+        random.Random(f"{seed}/{epoch}" if seed else epoch).shuffle(order)
+        return order
+
+    def shuffles_around_split(self) -> tuple[list[Any], list[Any]]:
+        """Return the shuffles of a plain pipeline before and after its first split."""
+        before = list(itertools.takewhile(shuffles, self.stages))
+        return before, list(filter(shuffles, self.stages[len(before) :]))
+
+    def sample_seed(self) -> str:
+        """Return a seed for this worker's shuffles that have none.
+
+        If possible, it is the same after a restart, because StatefulDataLoader replays a dataset that is wrapped in
+        another. But it must differ between passes, also if the program does not number them.
+        """
+        info = torch.utils.data.get_worker_info()
+        if self.is_numbered:
+            return f"{int(self.epoch)}/{self.rank()[0]}/{info.id if info else 0}"
+        self.passes += 1
+        return f"{info.seed}/{self.rank()[0]}/{self.passes}" if info else os.urandom(8).hex()
+
+    def label(self) -> str:
+        """Return the label of this worker's plan."""
+        rank, ranks = self.rank()
+        return _label(rank if ranks > 1 else None)
+
     def __iter__(self) -> Iterator[dict[str, Any]]:
-        rank, ranks = self._rank()
+        return _ahead(self.split(), self.label())
+
+    def split(self) -> Iterator[dict[str, Any]]:
+        """Return this worker's shards."""
+        rank, ranks = self.rank()
         self._check_split(ranks, wds.utils.pytorch_worker_info()[3])
-        invoke = wds.DataPipeline().invoke
-        shards = invoke(self.source)
+        shards: Iterator[dict[str, Any]] = invoke(self.source)
         if self.shuffle:
             order = sorted(shards, key=lambda shard: shard["url"])
             if self.shuffle == "node":
@@ -153,4 +229,4 @@ class _Shards(torch.utils.data.IterableDataset):
                 shards = itertools.islice(shards, rank, None, ranks)
             else:
                 shards = invoke(stage, shards)
-        return _ahead(shards, _label(rank if ranks > 1 else None))
+        return shards

@@ -4,6 +4,7 @@ As in PyTorch's DataLoader, each rank has worker processes, takes batches from t
 batches ahead. A step sleeps in place of the accelerator and ends at a barrier, so one rank's stall stalls all.
 """
 
+import collections
 import contextlib
 import heapq
 import math
@@ -16,13 +17,15 @@ from collections.abc import Callable, Iterable, Iterator
 from multiprocessing.connection import Connection
 from typing import NoReturn
 
-from . import File, Stream, TrialError
+from .. import _placement
+from . import File, Record, Stream, TrialError
 from .group import Group
-from .stores import Store
+from .stores import Directory, Store
 
 STEP_SECONDS = 0.1
 BATCHES_AHEAD = 2
 STALL_SECONDS = 120  # a worker that is silent for longer has failed
+SIMILAR_LENGTH = 1.1  # a ratio
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
@@ -67,6 +70,40 @@ def reshuffle(streams: list[Stream], seed: str) -> list[Stream]:
         shuffle(stream)
     shuffle(dealt)
     return dealt
+
+
+def trade(group: Group, mount: Directory, streams: list[Stream]) -> list[list[Stream]]:
+    """Take this rank's streams, and return those of each rank after they have traded files as shardwell.Loader does.
+
+    Only files of about the same length are traded, so that the streams keep their lengths.
+    """
+    paths = [os.path.join(mount.path, name) for stream in streams for name, _, _ in stream]
+    node = _placement.node_of(paths[0]) if paths else ""
+    copies = [list(stream) for stream in streams]
+    report = {"rank": group.rank, "node": node, "streams": copies, "owners": _placement.owners_of(paths)}
+    traded: list[list[Stream]] = group.agree(report, trade_within_windows)
+    return traded
+
+
+def trade_within_windows(reports: list[Record]) -> list[list[Stream]]:
+    """Return the streams of each rank, from the reports that trade has made."""
+    reports = sorted(reports, key=lambda report: report["rank"])
+    window = _placement.window_for([report["node"] for report in reports])
+    windows = collections.defaultdict(list)
+    for report in reports:
+        owners = iter(report["owners"])
+        count = len(report["streams"])
+        for stream in report["streams"]:
+            windows_in_stream = max(1, len(stream) * count // window)
+            for index, (_, _, length) in enumerate(stream):
+                key = index * windows_in_stream // len(stream), round(math.log(max(1, length), SIMILAR_LENGTH))
+                windows[key].append((index, stream, report["node"], next(owners)))
+    for places in windows.values():
+        indexes, streams, nodes, owners_of_files = zip(*sorted(places, key=lambda place: place[0]), strict=True)
+        parts = [stream[index] for index, stream in zip(indexes, streams, strict=True)]
+        for index, stream, part in zip(indexes, streams, _placement.trade(parts, nodes, owners_of_files), strict=True):
+            stream[index] = part
+    return [report["streams"] for report in reports]
 
 
 class Worker:

@@ -352,11 +352,13 @@ class Trial:
         if place.mount:
             if small_files and self.group.rank == self.node["ranks"][0]:
                 self.list_directories(place.mount, streams)
+            streams = streams if small_files else self.trade(place.mount, streams)
             first_epoch = self.epoch(report.FIRST_EPOCH, report.MOUNT, streams, batches)
             batches = max(1, int(batches * first_epoch["completed"]))  # the rest is not cached
             streams = [job.cut(stream, 0, batches * self.batch_bytes) for stream in streams]
             for phase in self.later_epochs:
                 streams = job.reshuffle(streams, self.name + phase)
+                streams = streams if small_files else self.trade(place.mount, streams)
                 self.epoch(phase, report.MOUNT, streams, batches)
         own = self.streams_of(reader_before(self.group.rank, by_zone(self.nodes)[self.node["zone"]]), streams)
 
@@ -391,6 +393,11 @@ class Trial:
     def streams_of(self, rank: int, streams: list[Stream]) -> list[Stream]:
         return streams[rank * self.options.workers : (rank + 1) * self.options.workers]
 
+    def trade(self, mount: Directory, streams: list[Stream]) -> list[Stream]:
+        """Return the streams of all ranks in the order that shardwell.Loader would give them."""
+        by_rank = job.trade(self.group, mount, self.streams_of(self.group.rank, streams))
+        return [stream for own in by_rank for stream in own]
+
     def epoch(self, phase: str, path: str, streams: list[Stream], batches: int) -> Record:
         """Measure a paced epoch over the streams of all ranks, and return its row."""
         own = self.streams_of(self.group.rank, streams)
@@ -401,6 +408,8 @@ class Trial:
                 self.say(f"  step {step + 1} of {steps}")
 
         def load(store: Store) -> Record:
+            if isinstance(store, Directory):
+                store.plan(self.group.rank, own)
             durations, done = job.epoch(self.group, store, own, batches, progress, self.limit_seconds)
             figures = traffic(store, own, done)
             figures.update(seconds=sum(durations), share=len(durations) / steps, utilization=job.utilization(durations))

@@ -11,6 +11,7 @@ import os
 import queue
 from collections.abc import Iterator
 
+from .. import plan
 from . import File, Part, Record, Stream, TrialError
 
 BLOCK_BYTES = 256 << 10
@@ -94,6 +95,11 @@ class Directory(Store):
         with contextlib.suppress(FileNotFoundError):
             os.unlink(os.path.join(self.path, name))
         return False
+
+    def plan(self, rank: int, streams: list[Stream]) -> None:
+        """Tell the mount the order of each worker's files, as shardwell.Loader does."""
+        for worker, stream in enumerate(streams):
+            plan([os.path.join(self.path, name) for name, _, _ in stream], f"trial {rank}.{worker}")
 
     def status(self) -> Record:
         """Return what `shardwell status DIR --json` prints."""
