@@ -60,6 +60,10 @@ type Config struct {
 	Snapshot bool // Metadata reads a manifest instead of the origin
 	Data     Data
 
+	// Owners, if set, returns the IDs of the nodes that cache all of an object. Node is this node's ID.
+	Owners func(chunk.Object) []string
+	Node   string
+
 	// Writable selects a writable mount, which requires Writes, Cluster and Retrying. It does not use Consistency.
 	Writable bool
 	Writes   writable.Backend

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/cespare/xxhash/v2"
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/shardwell/shardwell/fuse/process"
@@ -21,6 +22,8 @@ const (
 	xattrCached      = "user.shardwell.cached"       // fraction on this node, 0.0000 to 1.0000
 	xattrCachedBytes = "user.shardwell.cached_bytes" // bytes on this node
 	xattrPlan        = "user.shardwell.plan"         // plan progress; on directories, unlisted
+	xattrNode        = "user.shardwell.node"         // this node; see nodeToken; on files, unlisted
+	xattrOwners      = "user.shardwell.owners"       // the owner in each zone, one per line; on files, unlisted
 )
 
 var (
@@ -72,6 +75,14 @@ func (f *fileSystem) fileXattr(ctx context.Context, id uint64, attr string) (str
 		return obj.ID().String(), nil
 	case attr == xattrSource:
 		return obj.URI(), nil
+	case attr == xattrNode && f.cfg.Owners != nil:
+		return nodeToken(f.cfg.Node), nil
+	case attr == xattrOwners && f.cfg.Owners != nil:
+		var tokens []string
+		for _, id := range f.cfg.Owners(obj) {
+			tokens = append(tokens, nodeToken(id))
+		}
+		return strings.Join(tokens, "\n"), nil
 	case attr != xattrCached && attr != xattrCachedBytes:
 		return "", syscall.ENODATA
 	}
@@ -93,6 +104,10 @@ func (f *fileSystem) fileXattr(ctx context.Context, id uint64, attr string) (str
 	}
 	return strconv.FormatFloat(fraction, 'f', 4, 64), nil
 }
+
+// nodeToken returns the name of a node in attributes. Loaders only compare these names, so tenants need not see IDs.
+// An owner follows from the object's version and the ring, and so says nothing about what anyone has read.
+func nodeToken(id string) string { return strconv.FormatUint(xxhash.Sum64String(id), 16) }
 
 // copyXattr copies value to dest, or reports its size if dest is too small.
 func copyXattr(dest []byte, value string) (uint32, gofuse.Status) {

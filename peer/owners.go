@@ -24,3 +24,11 @@ func (p *Peers) ZoneOwners(obj chunk.Object) []string {
 	}
 	return owners
 }
+
+// WholeOwners is like [Peers.ZoneOwners], but returns nil for a striped object, of which no member owns all.
+func (p *Peers) WholeOwners(obj chunk.Object) []string {
+	if p.isStriped(chunk.Request{Object: obj, ID: obj.ID()}) {
+		return nil
+	}
+	return p.ZoneOwners(obj)
+}

@@ -31,6 +31,8 @@ func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 	n := b.n
 	c.Metadata = m.Principal.Metadata(n.metadata)
 	c.Data = objects.Data(n.cache, m.Principal, m.Options.Unshared)
+	c.Node = n.id
+	c.Owners = n.cluster.peers.WholeOwners
 	n.writes.Configure(m, c)
 	c.AuthTTL = m.Principal.AuthTTL
 	c.Origin = n.origins.Health().State(m.Bucket)
