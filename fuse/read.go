@@ -52,6 +52,7 @@ func newReadPath(s *Session, resolve func(context.Context, string, namespace.Eff
 		},
 	})
 	group.OnWait = func(key string, cost, budget int64) { f.next.Waited(f.pathOf(key), cost, budget) }
+	group.Planned = func(key string) bool { return f.next.Planned(f.pathOf(key)) }
 	group.OnOverrun = func(key string, bytes int64) { f.next.Overrun(f.pathOf(key), bytes) }
 	group.LoadAtOwners = func(ctx context.Context, key string) { f.next.LoadAtOwners(ctx, f.pathOf(key)) }
 	return f

@@ -29,6 +29,7 @@ type wait struct {
 	afterSeek   bool // the first wait after a jump or an open
 	fullLink    bool
 	firstInFile bool
+	planned     bool // the file is in a plan
 }
 
 // budgetFor returns how many bytes may be downloaded after a time of waiting, at a bandwidth in bytes per second.

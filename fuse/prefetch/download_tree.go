@@ -74,6 +74,7 @@ type treeHistory struct {
 
 	used     usedEntries
 	admitted bool // at the latest wait, the trees above this one allowed its download
+	planned  bool // the latest wait was for a file in a plan
 
 	state  treeState
 	pages  int64  // of the first pass
@@ -131,6 +132,7 @@ func (g *Group) countInTrees(key string, size int64, w wait, bandwidth float64) 
 	sampled := false
 	for i, h := range slices.Backward(histories) {
 		h.admitted = admitted && !sampled
+		h.planned = w.planned
 		canList := g.Bucket != nil && !w.end.Before(h.retryAt) && g.context().Err() == nil
 		if canList && h.state == treeIdle && g.mayContinue(h) {
 			h.state = treeRunning
@@ -185,7 +187,7 @@ func (g *Group) mayContinue(h *treeHistory) bool {
 	case !h.admitted:
 		return false
 	case h.started:
-		return h.budget > 0
+		return h.budget > 0 && !h.planned
 	case h.listed && g.isSampled(h):
 		return false
 	case h.used.isWide() && !h.listed && h.pages < h.rounds:

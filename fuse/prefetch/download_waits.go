@@ -63,7 +63,10 @@ func (r *Reader) countWithheld() {
 // count adds a wait to the budgets of the following files, the trees above the file, and the file itself.
 func (r *Reader) count(w wait, c chunk.Conditions) {
 	g := r.group
-	if g.OnWait != nil && !w.fullLink && r.total >= min(r.size, streamBytes) {
+	w.planned = g.Planned != nil && g.Planned(r.name)
+	// The wait for a small file can come in its open, before any read shows that the program wants it.
+	isWanted := r.total >= min(r.size, streamBytes) || (w.planned && r.size <= streamBytes)
+	if g.OnWait != nil && !w.fullLink && isWanted {
 		g.OnWait(r.name, costOf(r.size), budgetFor(w.end.Sub(w.start), c.Bandwidth))
 	}
 	g.mu.Lock()

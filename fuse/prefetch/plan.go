@@ -13,7 +13,8 @@ const (
 )
 
 // A Plan is an ordered list of files to be read. It also tracks which of them have been opened. Several processes may
-// share a Plan if they open files in roughly its order. The zero value is empty. A Plan is not safe for concurrent use.
+// share a Plan if they open files in roughly its order, or in batches of consecutive names. The zero value is empty. A
+// Plan is not safe for concurrent use.
 type Plan struct {
 	names   []string
 	bytes   int
@@ -22,6 +23,7 @@ type Plan struct {
 	at      int              // index of the first unopened name
 	reached int              // index after the last opened name
 	late    map[int]bool     // indexes whose next open belongs to the previous epoch
+	runs    runs
 }
 
 // Add appends names. If they exceed the limits, it adds none and returns false.
@@ -83,6 +85,7 @@ func (p *Plan) Opened(name string) bool {
 		} else {
 			p.opened[at] = true
 			p.reached = max(p.reached, at+1)
+			p.runs.opened(at)
 		}
 	}
 	for p.at < len(p.names) && p.opened[p.at] {
@@ -112,17 +115,33 @@ func (p *Plan) restart() {
 	clear(p.opened)
 	p.at = 0
 	p.reached = 0
+	p.runs = runs{}
 }
 
-// Next returns up to count distinct unopened names, in order.
+// Next returns up to count distinct unopened names. It takes them in turn from the front of the plan, and from each
+// place where a reader is working through consecutive names.
 func (p *Plan) Next(count int) (next []string) {
 	seen := make(map[string]bool)
-	// Assume that names far behind the last open were skipped.
-	from := max(p.at, p.reached-2*count)
-	for i := from; i < len(p.names) && len(next) < count; i++ {
-		if !p.opened[i] && !seen[p.names[i]] {
+	add := func(i int) {
+		if !seen[p.names[i]] && len(next) < count {
 			seen[p.names[i]] = true
 			next = append(next, p.names[i])
+		}
+	}
+	// Assume that other names far behind the last open were skipped.
+	front := max(p.at, p.reached-2*count)
+	places := p.runs.positions()
+	for len(next) < count && (front < len(p.names) || len(places) > 0) {
+		for front < len(p.names) && (p.opened[front] || seen[p.names[front]]) {
+			front++
+		}
+		if front < len(p.names) {
+			add(front)
+		}
+		places = slices.DeleteFunc(places, func(i int) bool { return i == len(p.names) || p.opened[i] })
+		for k, i := range places {
+			add(i)
+			places[k]++
 		}
 	}
 	return next

@@ -216,6 +216,7 @@ func newWorld(net network, mode prefetch.Mode, sizes map[string]int64) *world {
 	})
 	w.group = prefetch.Group{Bytes: 8 * gib, Bucket: w, OnWait: w.next.Waited, OnOverrun: w.next.Overrun}
 	w.group.LoadAtOwners = w.next.LoadAtOwners
+	w.group.Planned = w.next.Planned
 	w.group.SetMode(mode)
 	ctx, stop := context.WithCancel(context.Background())
 	w.stop = stop

@@ -61,6 +61,7 @@ func (n *node) mount() *mount {
 		},
 	})
 	m.reads.OnWait = m.next.Waited
+	m.reads.Planned = m.next.Planned
 	m.reads.OnOverrun = m.next.Overrun
 	m.ctx, m.cancel = context.WithCancel(n.ctx)
 	m.background.Go(func() { m.next.Run(m.ctx) })

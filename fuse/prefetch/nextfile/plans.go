@@ -88,6 +88,21 @@ func (x *Prefetcher) planBytes() (sum int) {
 	return sum
 }
 
+// Planned reports whether a plan that is in use contains a file.
+func (x *Prefetcher) Planned(path string) bool {
+	if !x.planned.Load() {
+		return false
+	}
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for _, p := range x.plans {
+		if p.Contains(path) && time.Since(p.used) <= idleTimeout {
+			return true
+		}
+	}
+	return false
+}
+
 // Describe returns one line of progress for each plan of user uid. Root sees all plans.
 func (x *Prefetcher) Describe(uid uint32) string {
 	x.mu.Lock()
