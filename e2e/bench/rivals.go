@@ -25,7 +25,7 @@ type rivalOptions struct {
 
 // installedRivals returns the systems that e2e/baselines/setup provides, and the optional ones that are in PATH.
 func installedRivals() []string {
-	systems := []string{systemShardwell, systemParallel, systemS5cmd, systemRclone}
+	systems := []string{systemShardwell, systemLoader, systemParallel, systemS5cmd, systemRclone}
 	for _, program := range []string{systemMountpoint, systemGeesefs} {
 		if _, err := exec.LookPath(program); err == nil {
 			systems = append(systems, program)
@@ -130,6 +130,9 @@ func (b *bench) runRivals(name string, systems []string) (errs error) {
 		for _, system := range alternate(systems, round) {
 			if w.sparse && system == systemS5cmd {
 				continue // the dataset does not fit on the disk
+			}
+			if system == systemLoader && w.epochs == 1 {
+				continue // the workload is not a training job on several nodes
 			}
 			run := unpacedRun{unpacedWorkload: w, system: system}
 			epochs, err := run.measure("")

@@ -96,7 +96,7 @@ func (r *unpacedRun) start() error {
 			return err
 		}
 	}
-	if r.system == systemShardwell && r.nodes > 1 {
+	if (r.system == systemShardwell || r.system == systemLoader) && r.nodes > 1 {
 		time.Sleep(2 * time.Second) // a new cluster delays reads until its members have settled
 	}
 	return r.cluster.WaitMembers(r.nodes)
@@ -111,7 +111,7 @@ func (r *unpacedRun) attach(n *cluster.Node) (err error) {
 		m.root = r.cluster.Origin.Endpoint() + "/" + unpacedPath
 	case systemS5cmd:
 		m.root = n.CacheDir
-	case systemShardwell:
+	case systemShardwell, systemLoader:
 		if err := n.Start(); err != nil {
 			return err
 		}
@@ -169,7 +169,15 @@ func (r *unpacedRun) epoch(epoch int) (result unpacedResult, _ error) {
 		}
 		result.CPUSeconds -= cpu.Seconds()
 	}
-	took, err := atOnce(r.nodes, func(node int) error { return r.read(epoch, node) })
+	extentsOf := r.extents
+	if r.system == systemLoader {
+		var err error
+		extentsOf, err = r.tradedExtents(epoch)
+		if err != nil {
+			return result, err
+		}
+	}
+	took, err := atOnce(r.nodes, func(node int) error { return r.read(epoch, node, extentsOf) })
 	time.Sleep(200 * time.Millisecond) // include the cache writes that follow the last read
 	for _, m := range r.members {
 		cpu, peak, errUsage := m.daemonUsage()
@@ -186,12 +194,12 @@ func (r *unpacedRun) epoch(epoch int) (result unpacedResult, _ error) {
 }
 
 // read runs the application of one node for one epoch.
-func (r *unpacedRun) read(epoch, node int) error {
+func (r *unpacedRun) read(epoch, node int, extentsOf func(epoch, node, thread int) []extent) error {
 	m := r.members[node]
 	m.cpu, m.peakBytes, m.readBytes = 0, 0, 0
 	task := readerTask{Root: m.root, CallBytes: r.callBytes}
 	for thread := range r.threads {
-		task.Threads = append(task.Threads, r.extents(epoch, node, thread))
+		task.Threads = append(task.Threads, extentsOf(epoch, node, thread))
 	}
 	extents := slices.Concat(task.Threads...)
 	for _, e := range extents {

@@ -20,10 +20,10 @@ const (
 	systemParallel  = "parallel" // no cache: boto3 reads several ranges at once
 	systemRclone    = "rclone"   // an independent mount and disk cache on each node
 	systemShardwell = "shardwell"
-	systemPlanned   = "plan" // Shardwell with shardwell.plan
+	systemLoader    = "loader" // Shardwell, with the order and the plans of shardwell.Loader
 )
 
-var trainingSystems = []string{systemLocal, systemDirect, systemParallel, systemRclone, systemShardwell, systemPlanned}
+var trainingSystems = []string{systemLocal, systemDirect, systemParallel, systemRclone, systemShardwell, systemLoader}
 
 // A trainingJob describes what the ranks do.
 type trainingJob struct {
@@ -299,12 +299,12 @@ func (b *bench) emitTrainingSummary(rows []trainingRow, results trainingResults)
 			slices.Min[[]float64], "worst epoch that the origin does not limit; target at least 0.94",
 		},
 		{
-			"planned_over_unplanned", systemPlanned, systemShardwell,
+			"loader_over_plain", systemLoader, systemShardwell,
 			func(row trainingRow, _ int) bool { return row.hasTarget },
 			mean, "mean of the epochs; target at least 0.99",
 		},
 		{
-			"planned_over_unplanned_small", systemPlanned, systemShardwell,
+			"loader_over_plain_small", systemLoader, systemShardwell,
 			func(row trainingRow, _ int) bool { return row.name == "small" },
 			mean, "one worker reads small shards from a distant origin",
 		},

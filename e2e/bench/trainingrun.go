@@ -35,7 +35,7 @@ type epochOptions struct {
 	Ranks                                []rankOptions
 	Workers, Steps, FileBytes, SaveBytes int
 	Ranges                               int // that a worker without a cache requests at once
-	Planned, AsyncSave                   bool
+	Loader, AsyncSave                    bool
 }
 
 // rankOptions holds the files of one rank.
@@ -166,7 +166,7 @@ func (r *trainingRun) start() error {
 
 func (r *trainingRun) addNode() error {
 	n, err := r.cluster.NewNode()
-	if err == nil && (r.system == systemShardwell || r.system == systemPlanned) {
+	if err == nil && (r.system == systemShardwell || r.system == systemLoader) {
 		err = n.Start()
 	}
 	if err != nil {
@@ -293,7 +293,7 @@ func (r *trainingRun) epoch(number int) (epochResult, error) {
 	options := epochOptions{
 		Ranks: r.deal(number), Workers: r.workers, Steps: r.shardsPerRank * r.shardMB * samplesPerMB / r.batch,
 		FileBytes: len(r.store.files[trainingPrefix+"/"+shardName(0)].data),
-		SaveBytes: r.saveBytes, AsyncSave: r.asyncSave, Planned: r.system == systemPlanned, Ranges: epochRanges,
+		SaveBytes: r.saveBytes, AsyncSave: r.asyncSave, Loader: r.system == systemLoader, Ranges: epochRanges,
 	}
 	r.cluster.Origin.Reset()
 	start := time.Now()

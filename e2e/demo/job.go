@@ -58,7 +58,8 @@ type job struct {
 	name     string
 	open     opener
 	origin   *s3test.Counter
-	loseNode func() error // ends the last node
+	arrange  func(nodes int, shards []sourceFile) ([]sourceFile, error) // may give the shards to other nodes
+	loseNode func() error                                               // ends the last node
 	results  []result
 }
 
@@ -70,6 +71,7 @@ func directJob(url string, origin *s3test.Counter) *job {
 			return openRanges(ctx, url+"/"+bucketName+"/"+f.key, len(f.data)), nil
 		},
 		origin:   origin,
+		arrange:  func(_ int, shards []sourceFile) ([]sourceFile, error) { return shards, nil },
 		loseNode: func() error { return nil },
 	}
 }
@@ -90,11 +92,12 @@ func (d *demo) cachedJob() *job {
 			return file, err
 		},
 		origin:   d.origin.Counter,
+		arrange:  d.nodes.trade,
 		loseNode: d.nodes.killLast,
 	}
 }
 
-// runJob runs all phases and records their results in j. Every job gets the same order of shards.
+// runJob runs all phases and records their results in j. Every job starts from the same order of shards.
 func (d *demo) runJob(ctx context.Context, j *job) error {
 	random := rand.New(rand.NewPCG(seed, 0))
 	shards := slices.Clone(d.source.shards)
@@ -111,7 +114,11 @@ func (d *demo) runJob(ctx context.Context, j *job) error {
 			r, err = restore(ctx, j.open, p.nodes, d.source.checkpoint)
 		} else {
 			random.Shuffle(len(shards), func(a, b int) { shards[a], shards[b] = shards[b], shards[a] })
-			r, err = epoch(ctx, j.open, p.nodes, shards)
+			var arranged []sourceFile
+			arranged, err = j.arrange(p.nodes, shards)
+			if err == nil {
+				r, err = epoch(ctx, j.open, p.nodes, arranged)
+			}
 		}
 		if err != nil {
 			return fmt.Errorf("%s, %s: %w", j.name, p.name, err)

@@ -11,7 +11,6 @@ import os
 import time
 
 import boto3  # noqa: F401 (imported once for all ranks)
-import shardwell
 import torch
 import torch.distributed.checkpoint as dcp
 from shardwell.trial import job as trial
@@ -23,15 +22,6 @@ from job import enter_network
 SECRET = os.urandom(16)  # the ranks inherit it
 
 
-class PlannedDirectory(Directory):
-    """Tells the mount the order of each worker's shards."""
-
-    def read_stream(self, stream):
-        paths = [f"{self.path}/{name}" for name, _, _ in stream]
-        shardwell.plan(paths, rank=stream[0][0])
-        yield from super().read_stream(stream)
-
-
 class SinglePutBucket(Bucket):
     """The test origin is slow to assemble multipart uploads, which would weaken the baseline."""
 
@@ -39,10 +29,10 @@ class SinglePutBucket(Bucket):
         self.client.put_object(Bucket=self.bucket, Key=self.prefix + name, Body=bytes(size))
 
 
-def store_of(location, planned=False, ranges=1):
+def store_of(location, ranges=1):
     if location.startswith("s3://"):
         return SinglePutBucket(location, ranges)
-    return PlannedDirectory(location) if planned else Directory(location)
+    return Directory(location)
 
 
 class Save:
@@ -74,6 +64,9 @@ class Save:
 
 def epoch_of_rank(options, rank, group, store, streams):
     save = Save(options, rank)
+    if options["Loader"]:
+        streams = trial.trade(group, store, streams)[group.rank]
+        store.plan(group.rank, streams)
     durations, _ = trial.epoch(group, store, streams, options["Steps"] // len(streams), save.on_step)
     stalls = [duration - trial.STEP_SECONDS for duration in durations]
     return {
@@ -100,7 +93,7 @@ def run_rank(phase, options, port, index):
     with contextlib.closing(Group(index, len(options["Ranks"]))) as group:
         group.join("127.0.0.1", port, SECRET)  # like a GPU fabric, barriers do not share the storage's links
         enter_network(rank["NetNS"])
-        return phase(options, rank, group, store_of(rank["Data"], options["Planned"], options["Ranges"]), streams)
+        return phase(options, rank, group, store_of(rank["Data"], options["Ranges"]), streams)
 
 
 def run(phase, job):
