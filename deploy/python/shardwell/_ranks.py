@@ -14,7 +14,8 @@ from typing import Any
 
 import torch.distributed as dist
 
-_WARN_AFTER = datetime.timedelta(seconds=30)
+_WARN_AFTER = datetime.timedelta(minutes=2)  # starting workers can take a minute
+_log = logging.getLogger("shardwell")
 _RULE = "every rank must iterate over a shardwell.Loader, and call its state_dict at the same steps"
 
 
@@ -72,7 +73,7 @@ class Ranks:
             store.wait(keys, _WARN_AFTER)
         except dist.DistStoreError:
             late = next((rank for rank, key in enumerate(keys) if not store.check([key])), None)
-            logging.getLogger("shardwell").warning("%s is waiting for rank %s: %s", topic, late, _RULE)
+            _log.warning("%s is waiting for rank %s; %s", topic, late, _RULE)
         messages = [pickle.loads(value) for value in store.multi_get(keys)]
         try:
             for rank, (other, _) in enumerate(messages):

@@ -7,6 +7,7 @@ used samples. What waited in a buffer is therefore read again, and need not be s
 
 import base64
 import collections
+import inspect
 import io
 import itertools
 import pickle
@@ -138,7 +139,7 @@ class Reader:
             for stage in self._layout.reading:
                 samples = _stages.invoke(stage, samples)
             yield from self._number(shard, url, samples)
-            if source.gi_frame is not None:
+            if inspect.getgeneratorstate(source) != inspect.GEN_CLOSED:
                 return
 
     def _number(self, shard: int, url: str, samples: Iterator[Any]) -> Iterator[_Item]:
@@ -147,10 +148,11 @@ class Reader:
         read = 0
         checksum = 0
         # Looking one sample ahead lets the shard finish as soon as its last sample is used.
-        for sample, following in itertools.pairwise(itertools.chain(samples, [None])):
+        pairs: Iterator[tuple[Any, Any]] = itertools.pairwise(itertools.chain(samples, [None]))
+        for sample, following in pairs:
             position = read
             read += 1
-            checksum = zlib.crc32(sample["__key__"].encode(errors="replace"), checksum)
+            checksum = zlib.crc32(str(sample["__key__"]).encode(errors="replace"), checksum)
             if read == before.read and checksum != before.checksum:
                 read = 0
                 break

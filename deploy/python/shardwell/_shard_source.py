@@ -154,7 +154,7 @@ def _shuffled(shards: list[int], stages: list[Any], seed: str) -> list[int]:
 
 
 def _shuffle_within_nodes(lists: list[list[int]], nodes: list[str], rng: random.Random) -> None:
-    pools = collections.defaultdict(list)
+    pools: dict[str, list[int]] = collections.defaultdict(list)
     for node, shards in zip(nodes, lists, strict=True):
         pools[node] += shards
     for pool in pools.values():
@@ -212,7 +212,7 @@ class _Share(torch.utils.data.IterableDataset):
 
     def with_work(self, work: _Work) -> _Share:
         room = 2 * len(pickle.dumps(work))
-        share = dataclasses.replace(self, mailbox=torch.zeros(room, dtype=torch.uint8).share_memory_())
+        share = dataclasses.replace(self, mailbox=torch.zeros(room, dtype=torch.uint8, device="cpu").share_memory_())
         share.send(work)
         return share
 
@@ -244,6 +244,7 @@ class _Share(torch.utils.data.IterableDataset):
             for i, stage in enumerate(self.layout.mixing)
         ]
         values = reader.values(seeds, may_be_empty=True)
+        batches: Iterator[Any]
         if self.batch_size is None:
             batches = map(self.collate, values)
         else:

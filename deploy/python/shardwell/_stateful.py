@@ -24,15 +24,16 @@ _ADVICE = "save one state for each rank, or use shardwell.Loader, which resumes 
 def iterate(dataset: Any) -> Iterator[Any]:
     """Return the iterator of a result of shardwell.prefetch. Its __iter__ must call this directly."""
     shards = dataset.pipeline[0]
+    plain: Iterator[Any] = wds.DataPipeline.__iter__(dataset)
     if shards.is_random():
-        return iter(wds.DataPipeline.__iter__(dataset))  # no sample is promised, so there is nothing to resume
+        return plain  # no sample is promised, so there is nothing to resume
     state = _state_being_loaded()
     if state is None or state["dataset_iter_state"] is not None:
         return _Iterator(dataset)
     # The state has only a number of batches. StatefulDataLoader discards as many, but only from a plain iterator.
     if not state["fetcher_ended"] and any(map(_stages.is_unseeded, [*shards.stages, *dataset.pipeline])):
         raise ValueError("the state does not say which samples were used, and the pipeline shuffles without a seed")
-    return iter(wds.DataPipeline.__iter__(dataset))
+    return plain
 
 
 def _state_being_loaded() -> dict[str, Any] | None:

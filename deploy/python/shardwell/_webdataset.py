@@ -15,6 +15,8 @@ import webdataset as wds
 from . import _ahead, _fingerprint, _label, _stateful, ahead
 from ._stages import function, invoke, is_buffer_shuffle, shuffles
 
+_RUNNING_METHODS = ("__iter__", "iterator", "iterator1", "invoke")
+
 
 def prefetch(dataset: Any, shuffle: bool | str) -> wds.DataPipeline:
     """Implement shardwell.prefetch."""
@@ -30,17 +32,17 @@ def prefetch(dataset: Any, shuffle: bool | str) -> wds.DataPipeline:
         raise ValueError("cannot find the stage that opens shards; put shardwell.ahead before it instead")
     shards = _Shards(stages[0], stages[1:opener], shuffle)
     result = dataset.compose()
-    result.__class__ = _resumable(type(result))
+    result.__class__ = _resumable(result.__class__)
     result.pipeline = [shards, *stages[opener:]]
     result.set_epoch = shards.set_epoch
     return result
 
 
 @functools.cache
-def _resumable(base: type[wds.DataPipeline]) -> type:
+def _resumable(base: Any) -> Any:
     """Return a subclass of base whose iterators have a state, even if stages are added later."""
-    if base.__iter__ is not wds.DataPipeline.__iter__:
-        return base
+    if any(getattr(base, name) is not getattr(wds.DataPipeline, name) for name in _RUNNING_METHODS):
+        return base  # it runs its stages in its own way
 
     def iterate(self: Any) -> Iterator[Any]:
         return _stateful.iterate(self)
@@ -54,7 +56,7 @@ def _resumable(base: type[wds.DataPipeline]) -> type:
     return subclass
 
 
-def _new_resumable(base: type[wds.DataPipeline]) -> Any:
+def _new_resumable(base: Any) -> Any:
     return object.__new__(_resumable(base))
 
 

@@ -30,7 +30,9 @@ class Placement(unittest.TestCase):
             lists = _placement.place(order, nodes, owners, window)
             with self.subTest(seed=seed):
                 self.assertCountEqual(sum(lists, []), order)
-                self.assertEqual([len(mine) for mine in lists], [len(order[r :: len(nodes)]) for r in range(len(nodes))])
+                self.assertEqual(
+                    [len(mine) for mine in lists], [len(order[r :: len(nodes)]) for r in range(len(nodes))]
+                )
                 for mine in lists:
                     for place, shard in enumerate(mine):
                         self.assertLess(abs(order.index(shard) // len(nodes) - place), 2 * window)

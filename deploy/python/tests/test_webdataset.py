@@ -1,6 +1,7 @@
 """Check sample delivery with real DataLoader workers. Requires torch and webdataset."""
 
 import collections
+import itertools
 import os
 import pathlib
 import re
@@ -20,6 +21,35 @@ except ModuleNotFoundError as err:
     if os.environ.get("NO_SHARDWELL_SKIPS"):
         raise
     raise unittest.SkipTest(f"{err}; install the package with its 'test' extra") from err
+
+
+# Defines what the guide's training program leaves to the reader. The gradient shows whether a batch counts.
+MODEL = """
+import os, torch
+
+class Model(torch.nn.Linear):
+    def forward(self, batch):
+        self.keys = batch["__key__"]
+        return self.bias.sum()
+
+    def step(self):
+        with open(f"{os.path.dirname(__file__)}/trained-{os.environ['RANK']}", "a") as log:
+            log.writelines(f"{epoch} {key}\\n" for key in self.keys * int(self.bias.grad))
+
+def build_model():
+    return [Model(1, 1)] * 2
+
+def checkpoint_is_due(paths=[None] * 3 + [os.path.dirname(__file__) + "/checkpoint"]):
+    return paths and paths.pop(0)
+
+if __name__ == "__main__":
+    torch.multiprocessing.set_start_method("fork")  # 24 workers would take long to import torch
+"""
+
+
+def examples(section):
+    guide = (pathlib.Path(__file__).resolve().parents[3] / "docs/guides/loading-data.md").read_text()
+    return re.findall(r"```python\n(.*?)```", guide.partition(f"\n### {section}\n")[2].partition("\n##")[0], re.S)
 
 
 def as_rank(rank, ranks):
@@ -49,10 +79,34 @@ class WebDataset(unittest.TestCase):
     def pipeline(self, *stages, seed=None):
         return wds.DataPipeline(wds.SimpleShardList(self.urls, seed), *stages, wds.tarfile_to_samples())
 
+    def test_guide_trains_on_each_sample_once(self):
+        (snippet,) = examples("Use the loader")
+        script = pathlib.Path(self.dir, "train.py")
+        script.write_text(MODEL + snippet.replace("/data/", self.dir + "/"))
+        torchrun = [sys.executable, "-m", "torch.distributed.run", "--standalone", "--local-addr=127.0.0.1"]
+        variables = {"PYTHONPATH": os.path.dirname(*shardwell.__path__), "GLOO_SOCKET_IFNAME": "lo"}
+        subprocess.run([*torchrun, "--nproc-per-node=3", script], env=os.environ | variables, check=True)
+        seen = [line for log in pathlib.Path(self.dir).glob("trained-*") for line in log.read_text().splitlines()]
+        self.assertCountEqual(seen, [f"{epoch} {key}" for epoch in range(2) for key in self.keys])
+
+    def test_guide_packs_each_token_once(self):
+        (snippet,) = examples("Write a stage that can be resumed")
+        names = {}
+        exec(snippet, names)
+        dataset = self.dataset().shuffle(9).map(lambda sample: [sample["__key__"]] * 700)
+        dataset = shardwell.prefetch(dataset.compose(shardwell.stage(names["pack"])))
+        tokens = []
+        state = shardwell.Loader(dataset).state_dict()
+        while not state["complete"]:
+            loader = shardwell.Loader(dataset, None)
+            loader.load_state_dict(state)
+            for sequence, weigh in itertools.islice(loader, 2):
+                tokens += sequence * weigh(1)
+            state = loader.state_dict()
+        self.assertCountEqual(tokens, self.keys[:50] * 700)
+
     def test_guide_delivers_each_sample_once(self):
-        guide = (pathlib.Path(__file__).resolve().parents[3] / "docs/guides/loading-data.md").read_text()
-        guide = guide.partition("\n## Train with WebDataset\n")[2]
-        snippets = re.findall(r"```python\n(.*?)```", guide, re.S)
+        snippets = examples("Use another DataLoader") + examples("Custom pipelines")
         self.assertTrue(snippets)
         for snippet in snippets:
             with self.subTest(snippet):
