@@ -48,6 +48,7 @@ func TestRepeatedDeletion(t *testing.T) {
 		})
 		t.Run(name+"-without-effect", func(t *testing.T) { test.repeatsRequest(newWriteTest(t, c)) })
 	}
+	t.Run("claims", func(t *testing.T) { testDeletionsInARowHaveOneWinner(newWriteTest(t, c)) })
 	t.Run("outdated-listing", func(t *testing.T) { testClearingRepeatsRequests(newWriteTest(t, c)) })
 	t.Run("saved-since-listing", func(t *testing.T) { testClearingRepeatsRequestForOwnSave(newWriteTest(t, c)) })
 	for name, test := range map[string]clearingCase{
@@ -197,4 +198,25 @@ func TestRenameOpenFileWithFewPermissions(t *testing.T) {
 			}
 		})
 	}
+}
+
+// Workers that claim tasks by deleting them look just like rm -r.
+func testDeletionsInARowHaveOneWinner(w writeTest) {
+	const tasks = 40
+	w.saveMany("tasks", tasks)
+	workers := []*console{w.console(w.a), w.console(w.b)}
+	for _, c := range workers {
+		c.do(`exec("def claim(path):\n try: os.unlink(path); return 1\n except FileNotFoundError: return 0")`)
+		c.do(`listing = os.scandir("tasks"); names = [next(listing).path for _ in range(40)]`)
+	}
+	// The first worker has removed a few names when the second, which takes the others first, gets to them.
+	workers[0].do(`won = sum(map(claim, names[:10]))`)
+	workers[1].send(`won = sum(map(claim, names[30:] + names[:30]))`)
+	workers[0].do(`won += sum(map(claim, names[10:]))`)
+	if got := workers[1].result(); got != "ok" {
+		w.Fatal(got)
+	}
+	workers[1].do(`with open("won", "w") as f: f.write(str(won))`)
+	workers[0].do(fmt.Sprintf(`won += int(open("won").read()); assert won == %d, won`, tasks))
+	w.wantNoHiddenObjects()
 }

@@ -100,21 +100,22 @@ func TestWritableRoundTrips(t *testing.T) {
 	c := start(t, cluster.Options{Nodes: 2})
 	w := newWriteTest(t, c)
 	w.saveMany(dir, files)
-	count := func(what string, run func()) {
+	count := func(what string, perFile int, run func()) {
 		c.Origin.Reset()
 		run()
-		if requests := c.Origin.Requests(); len(requests) >= 2*files {
+		if requests := c.Origin.Requests(); len(requests) >= (perFile+1)*files {
 			t.Errorf("%s of %d files: %v", what, files, requests)
 		}
 	}
-	count("opens", func() {
+	count("opens", 1, func() {
 		for i := range files {
 			_, err := os.ReadFile(fmt.Sprint(w.a, dir, "/", i))
 			w.ok(err)
 		}
 	})
-	count("first opens", func() { w.ok(w.shell("for i in $(seq 39 -1 0); do cat " + w.b + dir + "/$i; done")) })
-	count("removal", func() { w.ok(w.shell("rm -rf " + w.b + dir)) })
+	count("first opens", 1, func() { w.ok(w.shell("for i in $(seq 39 -1 0); do cat " + w.b + dir + "/$i; done")) })
+	// Three requests take, use and release the lease that gives each deletion one winner.
+	count("removal", 4, func() { w.ok(w.shell("rm -rf " + w.b + dir)) })
 	_, err := os.Stat(w.a + dir)
 	w.fails(err, syscall.ENOENT)
 

@@ -2,22 +2,28 @@ package writable
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
-	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/fuse/writable/lease"
 	"github.com/shardwell/shardwell/objstore"
 )
 
 const (
 	// A thread is clearing a directory once it has removed clearingLength names in a row, without opening a file or
-	// pausing for clearingGap. A worker that claims tasks by deleting them does either between two claims.
+	// pausing for clearingGap.
 	clearingLength = 4
 	clearingGap    = time.Second
 	// maxClearings allows a thread for each core of a large node. A forgotten one only costs time.
 	maxClearings = 256
+	// removeAheadNames hides the two round trips of a lease and a HEAD, and their spread.
+	removeAheadNames = 4
+	// maxRemoveAhead is the longest delay that a wrong guess causes for another mount.
+	maxRemoveAhead = 4 * time.Second
 )
 
 // A clearing counts the removals that a thread has made in a row.
@@ -31,18 +37,62 @@ func (c clearing) isUnderWay() bool {
 	return c.length >= clearingLength && time.Since(c.last) < clearingGap
 }
 
-// isClearing reports whether the caller is removing a tree, as rm -r does. Its removals take no lease.
+// isClearing reports whether the caller is removing a tree, as rm -r does. Its checks then start early.
 func (d directories) isClearing(h *gofuse.InHeader) bool {
 	c, _ := d.clearings.Peek(h.Pid)
 	return c.isUnderWay() && d.listings.isOpen(h.NodeId)
 }
 
-// entryToClear returns the entry of name in the listing that the caller is clearing, or else the zero entry.
-func (d directories) entryToClear(h *gofuse.InHeader, name string) tree.Entry {
-	if !d.isClearing(h) {
-		return tree.Entry{}
+// An earlyRemoval has the removal lease of a name that a clearing thread will probably delete. The exclusion of that
+// name takes it over.
+type earlyRemoval struct {
+	done  chan struct{}
+	found objstore.Info // under the lease; without an ETag if the removal itself has to look
+}
+
+// removeAhead prepares the removal of the files that follow name in the open listing of dir, if the caller is clearing.
+func (d directories) removeAhead(h *gofuse.InHeader, dir, name string) {
+	if !d.isClearing(h) || !d.cfg.Bucket.IsObjectStore() || d.cfg.Backend.DecidesRemovals() {
+		return
 	}
-	return d.listings.peek(h.NodeId, name)
+	for _, next := range d.listings.filesAfter(h.NodeId, name, removeAheadNames) {
+		d.prepareRemoval(h.Pid, dir+next, true)
+	}
+}
+
+// prepareRemoval takes the removal lease of key in the background, if that is free, and then looks for the object of a
+// file. It gives the lease up as soon as the thread stops clearing.
+func (c *core) prepareRemoval(thread uint32, key string, isFile bool) {
+	leaseKey := objstore.TransientKey(key, forRemoval)
+	early := &earlyRemoval{done: make(chan struct{})}
+	if _, isInUse := c.removals.LoadOrStore(leaseKey, early); isInUse {
+		return
+	}
+	c.background.Go(func() {
+		ctx, cancel := context.WithTimeout(c.ctx, maxRemoveAhead)
+		defer cancel()
+		err := c.leases.With(ctx, leaseKey, func(l *lease.Lease) error { return l.Hold(ctx, whole) })
+		if err == nil && isFile {
+			if found, err := c.objects.findObject(ctx, key); err == nil {
+				early.found = found.Info
+			}
+		}
+		close(early.done)
+		mayBeUsed := func() bool {
+			current, _ := c.clearings.Peek(thread)
+			owner, _ := c.removals.Load(leaseKey)
+			return owner == early && current.isUnderWay()
+		}
+		for mayBeUsed() && ctx.Err() == nil {
+			_ = backoff.Sleep(ctx, clearingGap/4) // the loop checks ctx
+		}
+		_ = c.leases.With(c.ctx, leaseKey, func(l *lease.Lease) error { // otherwise the next process does it
+			if c.removals.CompareAndDelete(leaseKey, early) {
+				l.ReleaseAfter(0)
+			}
+			return nil
+		})
+	})
 }
 
 // removerFor returns the fastest way in which the caller can remove an entry.
@@ -98,6 +148,7 @@ func (c *core) enter(ctx context.Context, thread uint32, dir string) (origin, bo
 		return page, err
 	})
 	c.background.Go(func() { _, _ = entered.firstPage() }) // List handles the error
+	c.prepareRemoval(thread, strings.TrimSuffix(dir, "/"), false)
 	current.entered = entered
 	c.clearings.Add(thread, current)
 	return c.origin.with(entered), true

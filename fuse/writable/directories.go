@@ -84,7 +84,7 @@ func (d directories) Unlink(_ <-chan struct{}, h *gofuse.InHeader, name string) 
 			return syscall.ENOENT
 		}
 		began := time.Now()
-		listed := d.entryToClear(h, name)
+		d.removeAhead(h, strings.TrimSuffix(key, name), name)
 		n.unlinks.Add(1)
 		n.content.Lock()
 		n.unlinks.Add(-1)
@@ -93,37 +93,32 @@ func (d directories) Unlink(_ <-chan struct{}, h *gofuse.InHeader, name string) 
 			return ctx.Err()
 		}
 		d.listings.take(h.NodeId, name)
-		err := file{n, d.core}.remove(ctx, h, d.removerFor(h), listed)
+		err := file{n, d.core}.remove(ctx, h, d.removerFor(h))
 		d.announce(key)
 		d.noteRemoval(h.Pid, began, err)
 		return err
 	})
 }
 
-// remove deletes the object of the file, and takes the name from its node. listed is the result of entryToClear.
-func (f file) remove(ctx context.Context, h *gofuse.InHeader, from remover, listed tree.Entry) error {
+// remove deletes the object of the file, and takes the name from its node.
+func (f file) remove(ctx context.Context, h *gofuse.InHeader, from remover) error {
 	_ = f.settle(ctx) // an outdated version fails the deletion
 	s := f.current()
 	if err := f.fs.fence(ctx, h.Pid, nil); err != nil && s.version != "" {
 		return err
 	}
-	target := objstore.Info{Key: s.key, ETag: cmp.Or(listed.ETag, s.version), ModTime: listed.ModTime}
-	isAsListed := listed.Kind == tree.File && f.fs.cfg.sameVersion(s.version, target.ETag)
-	if !isAsListed || s.version == joinedVersion {
-		e, current, err := f.fs.takeFile(ctx, h, f.node)
-		if err != nil {
-			return err
-		}
-		defer e.end()
-		s.adopt(current)
-		target = current
+	e, current, err := f.fs.takeFile(ctx, h, f.node)
+	if err != nil {
+		return err
 	}
+	defer e.end()
+	s.adopt(current.Info)
 	kept, err := f.keepOpen(ctx)
 	if err != nil {
 		return err
 	}
 	err = f.fs.objects.deleteObject(ctx, from, h.NodeId, s, func(w objstore.Namespace) error {
-		return f.fs.objects.unlinkObject(objstore.WithTarget(ctx, target), w, s.info(), h.Pid)
+		return f.fs.objects.unlinkObject(objstore.WithTarget(ctx, current), w, s.info(), h.Pid)
 	})
 	isGone := errors.Is(err, objstore.ErrNotExist)
 	if err != nil && !(isGone && (s.local() || kernel.IsResent(h))) {
@@ -140,22 +135,19 @@ func (d directories) Rmdir(_ <-chan struct{}, h *gofuse.InHeader, name string) g
 	return d.withName(h, name, "rmdir", func(ctx context.Context, key string) (err error) {
 		began := time.Now()
 		defer func() { d.noteRemoval(h.Pid, began, err) }()
-		isExclusive := !d.isClearing(h)
 		from := d.removerFor(h)
-		if isExclusive {
-			e, err := d.exclude(ctx, key)
-			if err != nil {
-				return err
-			}
-			defer e.end()
+		e, err := d.exclude(ctx, key)
+		if err != nil {
+			return err
 		}
+		defer e.end()
 		var removal context.Context
 		var finding errgroup.Group
 		finding.Go(func() (err error) {
 			removal, err = d.withMarkerAsTarget(ctx, key+"/")
 			return err
 		})
-		err = d.empty(ctx, key, isExclusive && !kernel.IsResent(h))
+		err = d.empty(ctx, key, !kernel.IsResent(h))
 		if err := cmp.Or(err, finding.Wait()); err != nil {
 			return err
 		}
@@ -255,6 +247,7 @@ func (d directories) WaitDir(ctx context.Context, in *gofuse.ReadIn) gofuse.Stat
 	status := d.listings.put(in.NodeId, in.Fh, list)
 	if status.Ok() && d.cfg.Bucket.IsObjectStore() {
 		d.scans.begin(dir, list)
+		d.removeAhead(&in.InHeader, dir, "")
 	}
 	return status
 }

@@ -136,3 +136,20 @@ func (l *listings) take(dir uint64, name string) (tree.Entry, bool) {
 	e.taken = true
 	return e.Entry, true
 }
+
+// filesAfter returns the next files after name in the latest open listing of dir, or the first ones if name is "".
+func (l *listings) filesAfter(dir uint64, name string, count int) (names []string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	list := l.byHandle[l.byDir[dir]]
+	if name != "" {
+		i, _ := search(list, name)
+		list = list[min(i+1, len(list)):]
+	}
+	for _, e := range list[:min(count+2, len(list))] { // with "." and ".."
+		if e.Kind == tree.File && !e.taken && len(names) < count {
+			names = append(names, e.Name)
+		}
+	}
+	return names
+}

@@ -20,8 +20,9 @@ import (
 
 // An exclusion keeps the other mounts from removing some names. The zero value excludes nobody.
 type exclusion struct {
-	fs   *core
-	keys []string // of the leases
+	fs    *core
+	keys  []string      // of the leases
+	found objstore.Info // see earlyRemoval
 }
 
 // exclude waits for the removal leases of some keys. The caller must end the result.
@@ -29,8 +30,14 @@ func (c *core) exclude(ctx context.Context, keys ...string) (exclusion, error) {
 	e := exclusion{fs: c}
 	for _, key := range slices.Sorted(slices.Values(keys)) {
 		key = objstore.TransientKey(key, forRemoval)
+		previous, _ := c.removals.Swap(key, nil)
+		if early, ok := previous.(*earlyRemoval); ok {
+			<-early.done
+			e.found = early.found
+		}
 		err := c.awaitLease(ctx, key)
 		if isLeaseRefused(err) {
+			c.removals.Delete(key)
 			continue
 		}
 		e.keys = append(e.keys, key)
@@ -67,33 +74,40 @@ func (e exclusion) guard(ctx context.Context) error {
 func (e exclusion) end() {
 	for _, key := range e.keys {
 		e.fs.releaseLease(key, 0)
+		e.fs.removals.Delete(key)
 	}
 }
 
 // takeFile makes the caller the only one that removes the object of n, and returns the file's current version. The
 // error is ENOENT if another mount has removed it first. The caller must end the exclusion.
-func (c *core) takeFile(ctx context.Context, h *gofuse.InHeader, n *node) (exclusion, objstore.Info, error) {
+func (c *core) takeFile(ctx context.Context, h *gofuse.InHeader, n *node) (exclusion, objstore.Target, error) {
 	s := c.nodes.state(n)
+	known := objstore.Target{Info: s.info()}
 	hasVersion := s.version != joinedVersion && s.version != claimedVersion
 	if s.version == "" || (hasVersion && c.cfg.Backend.DecidesRemovals()) {
-		return exclusion{}, s.info(), nil
+		return exclusion{}, known, nil
 	}
 	e, err := c.exclude(ctx, s.key)
 	if err != nil {
-		return e, objstore.Info{}, err
+		return e, known, err
 	}
-	found, err := c.objects.findObject(ctx, s.key)
+	found := objstore.Target{Info: e.found, IsEarly: true}
+	if found.ETag == "" || !c.cfg.sameVersion(found.ETag, s.version) {
+		var current foundObject
+		current, err = c.objects.findObject(ctx, s.key)
+		found = objstore.Target{Info: current.Info}
+	}
 	switch {
 	case err == nil && found.ETag != "":
 		c.nodes.update(n, func(s *state) { s.Removal = kernel.RequestID(h) })
-		return e, found.Info, nil
+		return e, found, nil
 	case err == nil && (s.local() || s.Removal == kernel.RequestID(h)): // it is here, or this request has removed it
-		return e, s.info(), nil
+		return e, known, nil
 	case err == nil:
 		err = syscall.ENOENT
 	}
 	e.end()
-	return exclusion{}, objstore.Info{}, err
+	return exclusion{}, known, err
 }
 
 // withMarkerAsTarget returns the context for removing the marker that dir has now; see [objstore.WithTarget].
@@ -106,7 +120,7 @@ func (c *core) withMarkerAsTarget(ctx context.Context, dir string) (context.Cont
 		return ctx, nil
 	}
 	marker.Key = dir
-	return objstore.WithTarget(ctx, marker.Info), err
+	return objstore.WithTarget(ctx, objstore.Target{Info: marker.Info}), err
 }
 
 // remains describes what a listing has found in a directory besides its entries.

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"sync"
-	"time"
 
 	"github.com/cespare/xxhash/v2"
 
@@ -40,7 +39,6 @@ func (w *Writer) sparingSuccessors(ctx context.Context, key string) context.Cont
 	if !ok {
 		return ctx
 	}
-	began := time.Now()
 	return checkRepeats(ctx, key, func(ctx context.Context) error {
 		current, err := w.bucket.Stat(ctx, key)
 		switch {
@@ -49,7 +47,7 @@ func (w *Writer) sparingSuccessors(ctx context.Context, key string) context.Cont
 		case err != nil:
 			return err
 		}
-		return checkTarget(seen, current, began)
+		return checkTarget(seen, current)
 	})
 }
 
@@ -58,19 +56,15 @@ var errUnknownTarget = reword.Error(objstore.ErrInvalid, "the outcome of the del
 
 // checkTarget returns nil if current is the object that a deletion meant when it began, and [objstore.ErrNotExist] if
 // it is certainly a later one.
-func checkTarget(seen objstore.Info, current Object, began time.Time) error {
+func checkTarget(seen objstore.Target, current Object) error {
 	looksSame := sameETag(current.ETag, seen.ETag) && current.ModTime.Sub(seen.ModTime) < timeResolution
-	if seen.WriteID != 0 || seen.ETag == "" {
-		if looksSame && seen.WriteID == current.WriteID {
-			return nil
-		}
-		return objstore.ErrNotExist
-	}
-	// A listing has no write IDs. It can also be outdated, so an object that differs from it need not be a later one.
-	if looksSame && writtenBy(current).Before(began) {
+	switch {
+	case looksSame && seen.WriteID == current.WriteID:
 		return nil
+	case seen.IsEarly:
+		return errUnknownTarget
 	}
-	return errUnknownTarget
+	return objstore.ErrNotExist
 }
 
 // statMarkers describes the markers of directories, which need not exist. It omits those that it may not read.

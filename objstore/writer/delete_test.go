@@ -12,10 +12,9 @@ import (
 
 // randomWrite returns an object that a mount, a directory's rename or another program writes at the given time. All
 // objects have one of two contents.
-func randomWrite(rng *rand.Rand, at time.Time) (_ Object, isSave bool) {
+func randomWrite(rng *rand.Rand, at time.Time) Object {
 	o := Object{Info: objstore.Info{ETag: fmt.Sprint(rng.IntN(2)), ModTime: at.Truncate(time.Second)}}
-	kind := rng.IntN(3)
-	switch kind {
+	switch rng.IntN(3) {
 	case 0:
 		o.User = map[string]string{WriteIDMark: fmt.Sprintf("%016x-SAVE", at.UnixNano())}
 	case 1:
@@ -23,36 +22,26 @@ func randomWrite(rng *rand.Rand, at time.Time) (_ Object, isSave bool) {
 		o.User = map[string]string{WriteIDMark: copyID(Object{Metadata: source})}
 	}
 	o.WriteID = WriteID(o.User[WriteIDMark])
-	return o, kind == 0
+	return o
 }
 
-// A deletion of a listed object is never repeated for a later write. It is repeated for the listed one if a mount has
-// saved that or it is a second old. It never counts as done while an earlier write exists, listed or not.
-func TestTargetFromListing(t *testing.T) {
+// A deletion is repeated for its target, and never for another write that can be told from it. If the target was found
+// early, that write may precede the deletion, which therefore does not count as done.
+func TestDeletionIsRepeatedOnlyForItsTarget(t *testing.T) {
 	seed := rand.Uint64()
 	t.Logf("seed %d", seed)
 	rng := rand.New(rand.NewPCG(seed, 0))
-	pause := func() time.Duration { return time.Duration(1+rng.IntN(1<<rng.IntN(13))) * time.Millisecond }
 	for range 10_000 {
 		written := time.Unix(1_800_000_000, rng.Int64N(1e9))
-		began := written.Add(pause())
-		original, isSave := randomWrite(rng, written)
-		successor, _ := randomWrite(rng, began.Add(pause()))
-		listed := objstore.Info{ETag: original.ETag, ModTime: original.ModTime}
-		if rng.IntN(2) == 0 {
-			listed.ModTime = written // some servers list fractions of a second
+		original := randomWrite(rng, written)
+		other := randomWrite(rng, written.Add(time.Duration(1+rng.IntN(1<<rng.IntN(13)))*time.Millisecond))
+		target := objstore.Target{Info: original.Info, IsEarly: rng.IntN(2) == 0}
+		if err := checkTarget(target, original); err != nil {
+			t.Fatalf("a deletion of %v: %v", original, err)
 		}
-		if checkTarget(listed, successor, began) == nil {
-			t.Fatalf("a deletion of %v at %v is repeated for %v", listed, began, successor)
-		}
-		unlisted, _ := randomWrite(rng, written.Add(began.Sub(written)/2).Add(pause())) // its writer's clock is ahead
-		if errors.Is(checkTarget(listed, unlisted, began), objstore.ErrNotExist) {
-			t.Fatalf("a deletion of %v at %v succeeds although it leaves %v", listed, began, unlisted)
-		}
-		err := checkTarget(listed, original, began)
-		mustRepeat := isSave || began.Sub(written) > time.Second
-		if errors.Is(err, objstore.ErrNotExist) || (mustRepeat && err != nil) {
-			t.Fatalf("a deletion of %v at %v: %v", original, began, err)
+		err := checkTarget(target, other)
+		if other.Info != original.Info && (err == nil || errors.Is(err, objstore.ErrNotExist) == target.IsEarly) {
+			t.Fatalf("a deletion of %v finds %v: %v", target, other, err)
 		}
 	}
 }

@@ -134,14 +134,15 @@ func (w *Writer) MoveDir(ctx context.Context, from, to string, guard objstore.Gu
 	}
 	for _, stage := range slices.Backward(stages) {
 		err := ForEach(ctx, stage, func(ctx context.Context, i int) error {
-			return w.Delete(objstore.WithTarget(ctx, sources[i].Info), sources[i].Key, sources[i].ETag)
+			source := objstore.Target{Info: sources[i].Info}
+			return w.Delete(objstore.WithTarget(ctx, source), source.Key, source.ETag)
 		})
 		if err != nil {
 			return nil, err
 		}
 	}
 	removeDir := func(ctx context.Context, dir string) error {
-		return w.RemoveDir(objstore.WithTarget(ctx, markers[dir]), dir)
+		return w.RemoveDir(objstore.WithTarget(ctx, objstore.Target{Info: markers[dir]}), dir)
 	}
 	for _, level := range slices.Backward(byDepth(dirs)) {
 		if err := ForEach(ctx, level, removeDir); err != nil {

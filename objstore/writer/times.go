@@ -2,7 +2,6 @@ package writer
 
 import (
 	"context"
-	"fmt"
 	"maps"
 	"time"
 
@@ -58,15 +57,3 @@ func (w *Writer) SetMode(context.Context, string, uint32, uint32) error { return
 
 // timeResolution is the step to which origins round modification times down.
 const timeResolution = time.Second
-
-// writtenBy returns the latest time at which the write of o can have begun. The write ID is more exact than the
-// origin's time, unless a directory's rename has taken it over from the source.
-func writtenBy(o Object) time.Time {
-	latest := o.ModTime.Add(timeResolution)
-	id := o.User[WriteIDMark]
-	var nanos int64
-	if _, err := fmt.Sscanf(id, "%016x-", &nanos); err != nil || copyIDForm.MatchString(id) {
-		return latest
-	}
-	return time.Unix(0, min(nanos, latest.UnixNano()))
-}
