@@ -2,6 +2,7 @@ package e2e_test
 
 import (
 	"fmt"
+	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -212,4 +213,47 @@ func TestSavesOutlastTheDirectoryOfALock(t *testing.T) {
 	for i := range cases {
 		w.want(fmt.Sprint("cache", i, ".pt"), "saved")
 	}
+}
+
+// A child that outlives its parent keeps the descriptor, but not the parent's fcntl lock.
+func testKilledReaderLosesItsLock(w writeTest) {
+	w.save(w.a+"f", "data")
+	reader, local, remote := w.console(w.a), w.console(w.a), w.console(w.b)
+	reader.do(`import subprocess; f = open("f"); lockf(f, LOCK_SH)`)
+	gate, open, err := os.Pipe()
+	w.ok(err)
+	defer gate.Close()
+	defer open.Close() // ends the child
+	reader.do(fmt.Sprintf(`subprocess.Popen(["cat", "/proc/%d/fd/%d"], pass_fds=[f.fileno()])`, os.Getpid(), gate.Fd()))
+	remote.expect("EAGAIN", `lockf(open("f", "r+"), LOCK_EX|LOCK_NB)`)
+	reader.kill()
+	local.do(`with open("f", "r+") as f: lockf(f, LOCK_EX|LOCK_NB)`)
+	remote.do(`with open("f", "r+") as f: lockf(f, LOCK_EX|LOCK_NB)`)
+}
+
+// A debugger must be able to stop a process that waits for a lock, which then waits on.
+func testDebuggerStopsLockWait(w writeTest) {
+	holder, waiter, debugger := w.console(w.a), w.console(w.a), w.console(w.a)
+	holder.do(`f = open("f", "w"); flock(f, LOCK_EX)`)
+	waiter.do(`f = open("f", "a")`)
+	waiter.send(`flock(f, LOCK_EX)`)
+	debugger.do(fmt.Sprintf(`import ctypes, signal, time; pid = %d; signal.alarm(20)`, waiter.cmd.Process.Pid))
+	debugger.do(`while open(f"/proc/{pid}/wchan").read() != "request_wait_answer": time.sleep(0.01)`)
+	debugger.do(`SEIZE, INTERRUPT, DETACH = 0x4206, 0x4207, 17; ptrace = ctypes.CDLL(None).ptrace`)
+	debugger.do(`assert ptrace(SEIZE, pid, 0, 0) == ptrace(INTERRUPT, pid, 0, 0) == 0; os.waitpid(pid, 0)`)
+	debugger.do(`assert ptrace(DETACH, pid, 0, 0) == 0`)
+	holder.do(`f.close()`)
+	if got := waiter.result(); got != "ok" {
+		w.Errorf("the waiting lock returns %s", got)
+	}
+}
+
+func TestManyThreadsWaitForOneLock(t *testing.T) {
+	w := newWriteTest(t, start(t, cluster.Options{Nodes: 1, Flags: []string{"--memory", "128MiB"}}))
+	c := w.console(w.a)
+	c.do(`import signal, threading, time; signal.alarm(90); open("f", "w").close(); f = open("f"); flock(f, LOCK_EX)`)
+	c.do(`files = [open("f") for _ in range(1000)]; got = []`)
+	c.do(`threads = [threading.Thread(target=lambda g=g: got.append(flock(g, LOCK_SH))) for g in files]`)
+	c.do(`[t.start() for t in threads]; time.sleep(1); open("other", "w").close(); assert not got`)
+	c.do(`flock(f, LOCK_UN); [t.join() for t in threads]; assert len(got) == 1000, len(got)`)
 }

@@ -41,6 +41,8 @@ func TestSharedWrites(t *testing.T) {
 		t.Run(name+"-peer", func(t *testing.T) { test(newWriteTest(t, c, peerDurability)) })
 	}
 	t.Run("renamed-open", func(t *testing.T) { testOpenFileIsSentOnce(newWriteTest(t, c)) })
+	t.Run("killed-reader", func(t *testing.T) { testKilledReaderLosesItsLock(newWriteTest(t, c)) })
+	t.Run("debugger", func(t *testing.T) { testDebuggerStopsLockWait(newWriteTest(t, c)) })
 	t.Run("exit", func(t *testing.T) { testExitWaitsForStore(newWriteTest(t, c)) })
 	t.Run("restart", func(t *testing.T) { testLocksSurviveRestart(newWriteTest(t, c)) })
 	t.Run("interrupted-lock", func(t *testing.T) { testInterruptedLockShowsCurrentContent(newWriteTest(t, c)) })

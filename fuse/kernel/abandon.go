@@ -107,7 +107,7 @@ func (c *Conn) Abandoned() (n int) {
 	c.inflight.mu.Lock()
 	defer c.inflight.mu.Unlock()
 	for _, r := range c.inflight.all {
-		if r.abandoned {
+		if r.abandoned || r.overdue {
 			n++
 		}
 	}

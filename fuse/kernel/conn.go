@@ -55,7 +55,7 @@ type FileSystem interface {
 	WaitDir(ctx context.Context, in *gofuse.ReadIn) gofuse.Status
 }
 
-// Config configures a Conn. All pointers and functions are required, except Requests, Readers and HoldsKilled.
+// Config configures a Conn. All pointers and functions are required, except the accounts and HoldsKilled.
 type Config struct {
 	FS      FileSystem
 	State   *handover.Area // survives this process
@@ -64,9 +64,10 @@ type Config struct {
 	Logger  *slog.Logger
 	OnInit  func() // called on the read loop after the reply to INIT
 
-	Requests *budget.Account // memory for requests in progress; see MemoryBytes
-	Readers  *budget.Account // memory for the buffers of additional read loops
-	Lookups  Lookups
+	Requests  *budget.Account // memory for requests in progress; see MemoryBytes
+	Readers   *budget.Account // memory for the buffers of additional read loops
+	LockWaits *budget.Account // memory for the requests that may wait for a file lock
+	Lookups   Lookups
 
 	// HoldsKilled, if set, lets a FLUSH request outlast [ExitGrace] although its caller was killed. It receives the
 	// request's node and start time, and reports whether the request is making progress. The grace period starts only
@@ -110,6 +111,7 @@ type Conn struct {
 	slots      chan struct{} // semaphore of MaxInFlightRequests
 	private    chan struct{} // semaphore of maxPrivateBuffers
 	quarantine chan struct{} // semaphore of one; see isolate
+	lockWaits  atomic.Int64  // running requests that have passed admitLockWait
 	handlers   sync.WaitGroup
 }
 

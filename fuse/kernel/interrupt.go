@@ -174,6 +174,8 @@ func (w *watcher) interrupted(r *request, now time.Time) bool {
 		return w.samePIDNamespace && h.Opcode == opRead && now.Sub(r.start) >= signalGrace && exited(h.Pid)
 	case !ok:
 		return now.Sub(time.Unix(0, reported)) >= signalGrace
+	case h.Opcode == opSetlkw && now.Sub(r.start) >= signalGrace:
+		return true // a debugger stops a thread without a signal, and the kernel restarts this call
 	case pending&killSignal != 0:
 		return true
 	}

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"os"
 	"runtime"
 	"runtime/debug"
 	"sync"
@@ -29,20 +30,22 @@ const (
 
 // A request is being served by a goroutine that may block.
 type request struct {
-	ctx      context.Context
-	cancel   context.CancelFunc
-	header   gofuse.InHeader
-	suspect  bool   // see isolate
-	bytes    []byte // valid only in its handler
-	start    time.Time
-	reported atomic.Int64 // time of the INTERRUPT in Unix nanoseconds, or 0
-	trace    activity.Trace
+	ctx            context.Context
+	cancel         context.CancelFunc
+	header         gofuse.InHeader
+	suspect        bool   // see isolate
+	mayWaitForLock bool   // see admitLockWait
+	bytes          []byte // valid only in its handler
+	start          time.Time
+	reported       atomic.Int64 // time of the INTERRUPT in Unix nanoseconds, or 0
+	trace          activity.Trace
 
 	attempt context.Context // if not nil, what Conn.Context returns; guarded by inflight.mu
 
 	// Guarded by inflight.mu; see releaseKilled.
 	fate      process.Fate
 	abandoned bool
+	overdue   bool // see failOverdue
 	onAbandon []context.CancelFunc
 }
 
@@ -100,6 +103,7 @@ func (c *Conn) Serve(ctx context.Context) error {
 	c.handlers.Go(func() { c.watchCallers(ctx) })
 	if c.cfg.Writable { // the other handlers all end with their context
 		c.handlers.Go(func() { c.releaseKilled(ctx) })
+		c.handlers.Go(func() { c.failOverdue(ctx, os.DirFS("/proc/sys")) })
 	}
 	err := <-c.readers.result
 	c.readers.stop()
@@ -249,6 +253,12 @@ func (c *Conn) startHandler(ctx context.Context, r *request, size int, store fun
 	if r.header.Opcode == opLookup {
 		cost = initialStackBytes + handover.SlotBytes(size)
 	}
+	if r.header.Opcode == opSetlkw {
+		r.mayWaitForLock = c.admitLockWait()
+	}
+	if r.mayWaitForLock {
+		cost = 0
+	}
 	if !c.acquire(ctx, cost) {
 		c.inflight.remove(r)
 		return false
@@ -259,8 +269,33 @@ func (c *Conn) startHandler(ctx context.Context, r *request, size int, store fun
 		c.handle(r, slot.Bytes)
 		c.free(slot)
 		c.release(cost)
+		if r.mayWaitForLock {
+			c.endLockWait()
+		}
 	})
 	return true
+}
+
+// A SETLKW can wait for ever, and only another request ends its wait. It therefore has limits of its own.
+const (
+	maxLockWaits = MaxInFlightRequests * 3 / 4
+	// lockWaitBytes approximates the stack and the message of a request that sleeps.
+	lockWaitBytes = initialStackBytes + 1<<10
+)
+
+// admitLockWait reports whether another SETLKW may wait. It leaves as much memory free as those requests use.
+func (c *Conn) admitLockWait() bool {
+	memory := c.cfg.LockWaits
+	fits := c.lockWaits.Add(1) <= maxLockWaits && memory.Fits(memory.Used()+lockWaitBytes) && memory.Charge(lockWaitBytes)
+	if !fits {
+		c.lockWaits.Add(-1)
+	}
+	return fits
+}
+
+func (c *Conn) endLockWait() {
+	c.cfg.LockWaits.Release(lockWaitBytes)
+	c.lockWaits.Add(-1)
 }
 
 // growStack gives a new goroutine a stack of initialStackBytes while it has few frames to move. Growing it
@@ -309,6 +344,10 @@ func (c *Conn) serve(r *request) (errno syscall.Errno) {
 		}
 		r.trace.Set(activity.CPU)
 		return c.serveSized(r, in.Size)
+	case opSetlkw:
+		if !r.mayWaitForLock && as[gofuse.LkIn](r.bytes).Lk.Typ != syscall.F_UNLCK {
+			return c.replyStatus(h.Unique, syscall.ENOLCK)
+		}
 	case opGetxattr, opListxattr:
 		return c.serveSized(r, as[gofuse.GetXAttrIn](r.bytes).Size)
 	}

@@ -171,7 +171,6 @@ func (f files) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) g
 			func(file file) error { return file.openWrite(&in.InHeader, in.Flags, truncate, out) })
 	}
 	out.Fh = f.cfg.State.NextHandle() << 1
-	out.OpenFlags = gofuse.FOPEN_NOFLUSH
 	if !s.Written && !s.CaughtUp {
 		out.OpenFlags |= gofuse.FOPEN_KEEP_CACHE
 	}
@@ -288,12 +287,13 @@ func (f files) write(in *gofuse.WriteIn, data []byte) gofuse.Status {
 
 // Flush handles the close of one descriptor. If this may be a writer's last close, Flush stores the file as needed.
 func (f files) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
-	if in.Fh&writeHandle == 0 {
-		return gofuse.OK
-	}
 	n := f.nodes.get(in.NodeId)
 	if n == nil {
 		return stale
+	}
+	if in.Fh&writeHandle == 0 {
+		_ = locker(f).unlockOnClose(in, n) // a reader has nothing to lose, and a writer's own close reports it
+		return gofuse.OK
 	}
 	started := time.Now()
 	err := f.unlessKilled(&in.InHeader, func(ctx context.Context) error {
@@ -312,11 +312,7 @@ func (f files) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
 		}
 		return err
 	})
-	if held, _, _ := f.locks.of(n); len(held) > 0 {
-		id, idErr := process.ID(in.Pid)
-		isStillWriting := idErr == nil && f.nodes.isWrittenBy(n, id)
-		err = cmp.Or(err, locker(f).unlockOnClose(in, n, isStillWriting))
-	}
+	err = cmp.Or(err, locker(f).unlockOnClose(in, n))
 	return f.storeStatus(err, "close", f.nodes.state(n).key)
 }
 

@@ -12,6 +12,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/fuse/writable/lease"
 )
 
@@ -269,11 +270,15 @@ func (l locker) GetLk(_ <-chan struct{}, in *gofuse.LkIn, out *gofuse.LkOut) gof
 
 // unlockOnClose releases the fcntl locks of the process that has closed a descriptor. If the process goes on writing
 // through another, its changes so far are stored first.
-func (l locker) unlockOnClose(in *gofuse.FlushIn, n *node, isStillWriting bool) error {
+func (l locker) unlockOnClose(in *gofuse.FlushIn, n *node) error {
+	if held, _, _ := l.locks.of(n); len(held) == 0 {
+		return nil
+	}
 	release := func(locks []lock) []lock {
 		return without(locks, lock{Owner: in.LockOwner, Range: lease.Whole})
 	}
-	if isStillWriting {
+	id, err := process.ID(in.Pid)
+	if err == nil && l.nodes.isWrittenBy(n, id) {
 		return l.unlock(&in.InHeader, n, release)
 	}
 	return l.change(n, release)
