@@ -19,7 +19,11 @@ func (w *Writer) SwapLease(ctx context.Context, key string, data []byte, previou
 	if len(data) == 0 {
 		return "", w.Delete(ctx, key, previous)
 	}
-	return w.swap(ctx, Write{Key: key, Previous: previous}, data)
+	version, err := w.Swap(ctx, key, data, previous)
+	if errors.Is(err, errors.ErrUnsupported) {
+		return w.swapInTurn(ctx, Write{Key: key, Previous: previous}, data)
+	}
+	return version, err
 }
 
 // ClaimDir implements [objstore.Namespace]. The claim's ID becomes the write ID of the directory's marker.
