@@ -114,6 +114,8 @@ func TestLostNode(t *testing.T) {
 	w := newWriteTest(t, start(t, cluster.Options{Nodes: 2}))
 	a, b := w.console(w.a), w.console(w.b)
 	a.do(`lock = open("lock", "w"); flock(lock, LOCK_EX); data = open("data", "wb", 0); data.write(b"late")`)
+	late := w.console(w.a)
+	late.do(`lock = open("lock2", "w"); flock(lock, LOCK_EX)`)
 	w.saveMany("tmp", 4)
 	reached := make(chan struct{})
 	signal := sync.OnceFunc(func() { close(reached) })
@@ -139,7 +141,12 @@ func TestLostNode(t *testing.T) {
 		t.Errorf("the lock was free after %v", took)
 	}
 	b.do(`os.mkdir("other"); open("other/new", "w").close(); os.rename("other", "final")`)
+	b.do(`lock2 = open("lock2", "a"); flock(lock2, LOCK_EX); f = open("state", "w"); f.write("successor"); f.close()`)
 	w.ok(node.Signal(syscall.SIGCONT))
+	late.expect("ESTALE", `os.truncate("state", 0)`)
+	late.expect("", `os.write(os.open("state", os.O_WRONLY | os.O_TRUNC), b"late"); os._exit(0)`)
+	_ = late.cmd.Wait() // its status does not show the failed close
+	w.want("state", "successor")
 	a.expect("ESTALE", `data.close()`)
 	a.expect("ESTALE", `flock(lock, LOCK_UN)`)
 	if got := mover.result(); got == "ok" {
@@ -256,4 +263,16 @@ func TestManyThreadsWaitForOneLock(t *testing.T) {
 	c.do(`threads = [threading.Thread(target=lambda g=g: got.append(flock(g, LOCK_SH))) for g in files]`)
 	c.do(`[t.start() for t in threads]; time.sleep(1); open("other", "w").close(); assert not got`)
 	c.do(`flock(f, LOCK_UN); [t.join() for t in threads]; assert len(got) == 1000, len(got)`)
+}
+
+func testLockedFileKeepsItsPlace(w writeTest) {
+	a, b := w.console(w.a), w.console(w.b)
+	a.do(`os.mkdir("locks"); new = open("locks/x", "w"); flock(new, LOCK_EX)`)
+	b.expect("ENOTEMPTY", `os.rmdir("locks")`)
+	b.do(`os.mkdir("other")`)
+	b.expect("ENOTEMPTY", `os.rename("other", "locks")`)
+	a.do(`os.fsync(new.fileno())`)
+	b.expect("EBUSY", `os.rename("locks/x", "moved")`)
+	a.do(`flock(new, LOCK_SH)`)
+	b.do(`os.rename("locks/x", "moved"); os.rmdir("locks")`)
 }

@@ -36,6 +36,7 @@ func TestSharedWrites(t *testing.T) {
 		"arrival": testRenamedDirectoryAppearsWhole, "times": testTimesAcrossNodes, "sqlite": testSharedDatabase,
 		"backups": testBackupsStayInTheirDirectory, "abandoned": testAbandonedArrivalInRenamedDirectory,
 		"moved-lock": testLockInRenamedDirectory, "backup-of-rename": testBackupOfRename,
+		"locked-place": testLockedFileKeepsItsPlace,
 	} {
 		t.Run(name, func(t *testing.T) { test(newWriteTest(t, c)) })
 		t.Run(name+"-peer", func(t *testing.T) { test(newWriteTest(t, c, peerDurability)) })

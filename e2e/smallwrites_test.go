@@ -27,8 +27,8 @@ func testRequestsOfSmallWrites(t *testing.T, saved int, flags ...string) {
 	}{
 		{"plain", `save(name)`, 4 - saved, 1},
 		{"unpacked", `save(name); os.utime(name, (1, 1)); os.chmod(name, 0o600)`, 6 - saved, 1},
-		// Three requests take, use and release the lease that gives the rename one winner.
-		{"renamed", `save(name + ".partial"); os.replace(name + ".partial", name)`, 13 - 2*saved, 2},
+		// Three requests take, use and release the lease that gives the rename one winner. One looks for a lock.
+		{"renamed", `save(name + ".partial"); os.replace(name + ".partial", name)`, 14 - 2*saved, 2},
 		{"exclusive", `f = open(name, "x"); f.write("content"); f.close()`, 7 - saved, 1},
 	} {
 		t.Run(row.name, func(t *testing.T) {

@@ -28,6 +28,11 @@ func IsTransient(key string) bool {
 	return strings.HasPrefix(name, TransientPrefix) || name == ArrivalName
 }
 
+// IsTransientFor reports whether key is a result of [TransientKey] for the given purpose.
+func IsTransientFor(key, purpose string) bool {
+	return strings.HasPrefix(path.Base(key), TransientPrefix+purpose+"-")
+}
+
 // Leases reads and writes the small objects with which mounts exclude each other. Unlike a [Register], it works on
 // every origin, and is as atomic as that allows. A lease need not survive a power cut.
 type Leases interface {

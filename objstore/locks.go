@@ -3,7 +3,6 @@ package objstore
 import (
 	"context"
 	"errors"
-	"path"
 	"slices"
 	"strings"
 
@@ -33,7 +32,7 @@ type lockCopy struct {
 func LoadLocks(ctx context.Context, leases Leases, objects []Info) (Locks, error) {
 	var locks Locks
 	for _, object := range objects {
-		if strings.HasPrefix(path.Base(object.Key), TransientPrefix+ForLocks) {
+		if IsTransientFor(object.Key, ForLocks) {
 			locks = append(locks, &lockCopy{key: object.Key})
 		}
 	}

@@ -194,6 +194,10 @@ func (f file) openWrite(h *gofuse.InHeader, flags uint32, truncate bool, out *go
 	if f.fs.origin.forbids(s.key) {
 		return syscall.EACCES
 	}
+	lost := f.fenceOpen(h, flags)
+	if lost != nil && !errors.Is(lost, errLostLease) {
+		return lost
+	}
 	out.Fh = writeHandleOf(h)
 	// Direct I/O attributes each write to its process and rules out shared mappings, which could
 	// modify the file after it is closed.
@@ -210,10 +214,20 @@ func (f file) openWrite(h *gofuse.InHeader, flags uint32, truncate bool, out *go
 		_ = f.conclude(nil)
 		return err
 	}
+	f.update(func(s *state) { s.lostLease = cmp.Or(s.lostLease, lost) })
 	f.noteOpenFlags(w, flags)
 	f.addHandle(out.Fh)
 	f.unaccessed.Store(flags&(syscall.O_ACCMODE|syscall.O_APPEND) == syscall.O_RDWR)
 	return nil
+}
+
+// fenceOpen calls fence for a writer that opens the file. The version that it opens may be that of the lock's next
+// holder, and a store at its exit or kill could not tell any more that it had the locked file open.
+func (f file) fenceOpen(h *gofuse.InHeader, flags uint32) error {
+	if flags&(syscall.O_APPEND|syscall.O_TRUNC) == syscall.O_APPEND {
+		return nil
+	}
+	return f.fs.fence(f.fs.cfg.Context(h), h.Pid, nil)
 }
 
 // ReadData reads from the staging file, if there is one, and otherwise from the stored object.
@@ -407,6 +421,9 @@ func (f file) resize(in *gofuse.SetAttrIn) error {
 			return err
 		}
 		return f.truncate(w, in.Size)
+	}
+	if err := f.fs.fence(ctx, in.Pid, nil); err != nil {
+		return err
 	}
 	if err := f.truncate(nil, in.Size); err != nil || len(f.writers) > 0 {
 		return err

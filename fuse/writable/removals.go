@@ -141,6 +141,30 @@ func (r *remains) add(page objstore.Page) {
 	}
 }
 
+// checkUnlocked returns EBUSY if one of keys is the lease of an exclusive lock of another mount. That lock would not
+// follow its file to a new name, or exclude anyone once its lease is deleted.
+func (c *core) checkUnlocked(ctx context.Context, keys ...string) error {
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(parallelNodes)
+	for _, key := range keys {
+		if !objstore.IsTransientFor(key, objstore.ForLocks) {
+			continue
+		}
+		group.Go(func() error {
+			reading := lease.Range{End: lease.Whole.End}
+			err := c.leases.With(ctx, key, func(l *lease.Lease) error { return l.Check(ctx, reading) })
+			if _, isTaken := errors.AsType[*lease.Conflict](err); isTaken {
+				return syscall.EBUSY
+			}
+			if isLeaseRefused(err) {
+				return nil
+			}
+			return err
+		})
+	}
+	return group.Wait()
+}
+
 // sweep deletes the transient objects and the backups in the empty directory dir, which would keep it in existence.
 func (c *core) sweep(ctx context.Context, dir string, r remains) error {
 	w, err := c.cfg.Backend.Origin()
@@ -148,7 +172,11 @@ func (c *core) sweep(ctx context.Context, dir string, r remains) error {
 		return err
 	}
 	keys := r.transient
-	if r.hasUnsaved {
+	err = c.checkUnlocked(ctx, keys...)
+	if errors.Is(err, syscall.EBUSY) {
+		return syscall.ENOTEMPTY
+	}
+	if err == nil && r.hasUnsaved {
 		err = c.origin.pages(ctx, dir+UnsavedDir+"/", 0, func(page objstore.Page) bool {
 			for _, object := range page.Objects {
 				keys = append(keys, object.Key)

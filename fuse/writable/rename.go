@@ -8,6 +8,7 @@ import (
 	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sync/semaphore"
 	"golang.org/x/sys/unix"
 
@@ -110,11 +111,15 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 	if err != nil {
 		return err
 	}
+	var checking errgroup.Group
+	if old.version != "" && !kernel.IsResent(h) {
+		checking.Go(func() error { return r.checkUnlocked(ctx, lockName(old)) })
+	}
 	e, current, err := r.takeFile(ctx, h, src)
-	if err != nil {
+	defer e.end()
+	if err := cmp.Or(err, checking.Wait()); err != nil {
 		return err
 	}
-	defer e.end()
 	ctx = objstore.WithTarget(ctx, current)
 	mayBeUploaded := r.cfg.writeBehind() != Immediate // which changes its tag
 	isOutdated := !mayBeUploaded && !r.cfg.sameVersion(current.ETag, old.version)

@@ -28,6 +28,9 @@ type save struct {
 // save stores content, and returns the new version. It leaves the version that it has replaced in v.target. Closes,
 // renames and the timer all store files through it.
 func (o objectWriter) save(ctx context.Context, v *save) (objstore.Info, error) {
+	if v.of.lostLease != nil {
+		return objstore.Info{}, v.of.lostLease
+	}
 	if err := o.prepareStore(ctx, v.node, v.content, v.of); err != nil {
 		return objstore.Info{}, err
 	}

@@ -84,6 +84,7 @@ type state struct {
 	withheld   uint32 // see [objstore.Info.Withheld]; likewise
 
 	// These fields do not survive a restart, which at worst causes a further copy.
+	lostLease     error  // the result of core.fence for a writer that has opened the file
 	childKilledAt uint64 // the Changes when a process that had only inherited the empty file was killed
 	rewrittenAt   uint64 // the Changes after the latest one that did not add to the end
 	copyKey       string // the target of the latest call of keepPrevious

@@ -292,6 +292,9 @@ func (f file) conclude(cause error) error {
 		s.Writing = false
 		s.Log = s.Log && isDeferred
 		s.Redirected = false
+		if !s.Dirty {
+			s.lostLease = nil
+		}
 		// Any other remaining changes are those of killed writers. The name reverts to the stored object,
 		// but a child that has inherited a descriptor can still complete the file.
 		s.Attached = s.Attached && (isDeferred || !s.unsaved())

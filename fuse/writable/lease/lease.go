@@ -167,11 +167,12 @@ func (l *Lease) Epoch() uint64 {
 
 // Check returns a [*Conflict] if another mount is in the way of r.
 func (l *Lease) Check(ctx context.Context, r Range) error {
-	now, err := l.table.cfg.Now(ctx)
-	if err != nil {
+	err := l.load(ctx)
+	if err != nil || len(l.record) == 0 {
 		return err
 	}
-	if err := l.load(ctx); err != nil {
+	now, err := l.table.cfg.Now(ctx)
+	if err != nil {
 		return err
 	}
 	_, conflict := l.record.others(l.table.cfg.Holder, []Range{r}, now)
