@@ -190,6 +190,21 @@ func testSharedDatabase(w writeTest) {
 	creator.do(insert)
 	remote.do(fmt.Sprintf(count, 3))
 	local.do(fmt.Sprintf(count, 3))
+
+	// Queries in a row share one lease, which keeps nobody out.
+	creator.do(`os.mkdir("d"); db = sqlite3.connect("d/db"); db.execute("create table t (v)"); db.close()`)
+	local.do(`db = sqlite3.connect("d/db", timeout=0)`)
+	w.c.Origin.Reset()
+	local.do(`for _ in range(100): ` + fmt.Sprintf(count, 0))
+	isPut := func(r origin.Request) bool { return r.Method == "PUT" && strings.HasPrefix(r.Key, w.prefix) }
+	puts := w.c.Origin.Requests().Where(isPut)
+	w.Logf("100 queries have sent %d PUTs", len(puts))
+	if len(puts) > 60 { // each stall of a busy machine costs six
+		w.Errorf("100 queries have sent %v", puts)
+	}
+	creator.do(`db = sqlite3.connect("d/db", timeout=0); ` + insert + `; db.close()`)
+	local.do(`for _ in range(10): ` + fmt.Sprintf(count, 1))
+	creator.do(`os.rename("d", "e"); db = sqlite3.connect("e/db", timeout=0); ` + insert)
 }
 
 // Another node removes or renames directories in which trainers hold locks and temporary files.

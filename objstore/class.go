@@ -76,6 +76,12 @@ type ThrottledError struct {
 	Unavailable bool
 }
 
+// IsSlowdown reports whether err is a request to slow down. The origin is up then, and has not acted.
+func IsSlowdown(err error) bool {
+	throttled, ok := errors.AsType[*ThrottledError](err)
+	return errors.Is(err, ErrThrottled) && (!ok || !throttled.Unavailable)
+}
+
 func (t *ThrottledError) Error() string {
 	if t.After > 0 {
 		return fmt.Sprintf("%v for %v: %v", ErrThrottled, t.After, t.Err)

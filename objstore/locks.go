@@ -1,12 +1,16 @@
 package objstore
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/shardwell/shardwell/base/backoff"
 )
 
 // ForLocks is the purpose of the lease behind flock and fcntl; see [TransientKey].
@@ -15,6 +19,9 @@ const ForLocks = "lock"
 const (
 	// freeLease is the content of a lease that nobody holds.
 	freeLease = "{}"
+	// spareHold marks a hold that may outlast its last lock, by at most maxSpareTime. Nobody would end a copy of it.
+	spareHold    = `"spare":true`
+	maxSpareTime = 2 * time.Second
 	// parallelLocks bounds the requests for the locks of one directory.
 	parallelLocks = 32
 )
@@ -37,7 +44,12 @@ func LoadLocks(ctx context.Context, leases Leases, objects []Info) (Locks, error
 		}
 	}
 	err := locks.each(ErrNotExist, func(l *lockCopy) (err error) {
-		l.data, _, err = leases.LoadLease(ctx, l.key)
+		for start := time.Now(); err == nil; err = backoff.Sleep(ctx, maxSpareTime/8) {
+			l.data, _, err = leases.LoadLease(ctx, l.key)
+			if err != nil || !bytes.Contains(l.data, []byte(spareHold)) || time.Since(start) > maxSpareTime {
+				break
+			}
+		}
 		return err
 	})
 	return slices.DeleteFunc(locks, func(l *lockCopy) bool { return len(l.data) <= len(freeLease) }), err

@@ -59,6 +59,9 @@ func TestOnlyPromptCloseReplaces(t *testing.T) {
 		{queued: 11 * time.Second},
 		{took: 11 * time.Second},
 		{took: time.Minute, size: 1 << 30, want: true},
+		{took: time.Minute, err: objstore.ErrThrottled, want: true},
+		{took: time.Minute, err: &objstore.ThrottledError{Unavailable: true}},
+		{queued: 6 * time.Minute, err: objstore.ErrThrottled},
 		{took: time.Second, err: objstore.ErrUnavailable, want: true},
 		{took: 3 * time.Second, size: 1 << 30, err: objstore.ErrUnavailable},
 	} {

@@ -153,6 +153,7 @@ func (l locker) take(ctx context.Context, n *node, want lock) (epoch uint64, _ e
 		}
 		rest := without(held, want)
 		if !isPrivate(name) {
+			shared.NoteUse()
 			err = shared.Hold(ctx, rangesOf(rest, others, []lock{want}))
 		}
 		if isLeaseRefused(err) && !want.Exclusive { // a reader need not have permission to write
@@ -220,6 +221,10 @@ func (c *core) change(n *node, release func([]lock) []lock) error {
 	rest := release(held)
 	err := c.leases.With(c.ctx, name, func(shared *lease.Lease) error {
 		c.locks.set(n, name, rest)
+		if len(rest) == 0 { // a program without a lock can change the file while the lease stays
+			n.lockEpoch.Store(0)
+		}
+		shared.NoteUse()
 		return c.reduce(shared, name, rest, n, isLost)
 	})
 	if isLost || errors.Is(err, lease.ErrLost) {

@@ -152,7 +152,9 @@ func (c *core) checkUnlocked(ctx context.Context, keys ...string) error {
 		}
 		group.Go(func() error {
 			reading := lease.Range{End: lease.Whole.End}
-			err := c.leases.With(ctx, key, func(l *lease.Lease) error { return l.Check(ctx, reading) })
+			err := c.leases.With(ctx, key, func(l *lease.Lease) error {
+				return errors.Join(l.EndBurst(ctx), l.Check(ctx, reading))
+			})
 			if _, isTaken := errors.AsType[*lease.Conflict](err); isTaken {
 				return syscall.EBUSY
 			}

@@ -25,6 +25,9 @@ const (
 	maxPromptStore = 10 * time.Second
 	// maxPromptRetry limits a store that has had an error. S3 answers simultaneous writes of one key with errors.
 	maxPromptRetry = 2 * time.Second
+	// maxSlowedStore limits a store that the origin has asked to slow down. GCS and R2 take one change a second for a
+	// name, so the writers of one file wait for each other.
+	maxSlowedStore = 5 * time.Minute
 )
 
 // The pause of a writer that keeps losing grows from minRacePause, about one round trip, to maxRacePause. Without
@@ -57,7 +60,8 @@ func (f file) noteOpened(w *writer) {
 // rule returns the rule for the attempt that is about to start, or nil if any conflict fails it. The rule uses r to
 // back up the versions that it allows the attempt to overwrite.
 func (c closing) rule(ctx context.Context, r *replacement) replaceRule {
-	if c.caller == nil || c.cause != nil || !c.mayReplace(time.Since(c.started)) {
+	hasFailed := c.cause != nil && !objstore.IsSlowdown(c.cause)
+	if c.caller == nil || hasFailed || !c.mayReplace(time.Since(c.started)) {
 		return nil
 	}
 	return func(current objstore.Info, took time.Duration) bool {
@@ -97,6 +101,9 @@ func (c closing) mayReplace(took time.Duration) bool {
 		return true
 	}
 	_, failure := c.fs.closeStatus(c.node)
+	if objstore.IsSlowdown(failure) {
+		return time.Since(c.started) <= maxSlowedStore
+	}
 	return failure == nil && took <= maxPromptStore+maxStoreTime(s.Size)
 }
 

@@ -2,7 +2,6 @@ package writer
 
 import (
 	"context"
-	"errors"
 	"sync/atomic"
 
 	"github.com/shardwell/shardwell/objstore"
@@ -39,10 +38,7 @@ func (c Config) Do(ctx context.Context, key string, attempt func() error) error 
 
 // mayHaveActed reports whether a request that has failed with a transient error may have taken effect. A proxy can
 // report that the origin is unavailable after it has forwarded the request.
-func mayHaveActed(err error) bool {
-	throttled, ok := errors.AsType[*objstore.ThrottledError](err)
-	return !errors.Is(err, objstore.ErrThrottled) || (ok && throttled.Unavailable)
-}
+func mayHaveActed(err error) bool { return !objstore.IsSlowdown(err) }
 
 type unansweredKey struct{}
 

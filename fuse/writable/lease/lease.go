@@ -62,6 +62,7 @@ type Lease struct {
 	forget  func() // set while the origin may have a hold
 	changes uint64 // counts the calls that set held
 	ending  bool   // ReleaseAfter was the last of them
+	burst   burst
 
 	record  record // as last seen
 	version string // of record; "" if there is no object
@@ -93,11 +94,14 @@ func (l *Lease) Hold(ctx context.Context, ranges []Range) error {
 	if slices.Equal(ranges, l.held) {
 		return l.Verify(ctx)
 	}
-	if err := l.write(ctx, ranges); err != nil {
-		return err
+	var err error
+	if !l.hasSpareFor(ranges) {
+		err = l.despiteSpare(ctx, func() error { return l.write(ctx, ranges) })
 	}
-	l.set(ranges)
-	return nil
+	if err == nil {
+		l.set(ranges)
+	}
+	return err
 }
 
 // Reduce is like Hold for ranges that are part of the current ones. It takes effect even after an error, because
@@ -108,7 +112,7 @@ func (l *Lease) Reduce(ctx context.Context, ranges []Range) error {
 	switch {
 	case l.loss != nil:
 		err = l.loss
-	case l.forget != nil && !isUnchanged:
+	case l.forget != nil && !isUnchanged && !l.hasSpareFor(ranges):
 		err = l.write(ctx, ranges)
 	}
 	if l.forget != nil || len(ranges) == 0 {
@@ -167,6 +171,10 @@ func (l *Lease) Epoch() uint64 {
 
 // Check returns a [*Conflict] if another mount is in the way of r.
 func (l *Lease) Check(ctx context.Context, r Range) error {
+	return l.despiteSpare(ctx, func() error { return l.check(ctx, r) })
+}
+
+func (l *Lease) check(ctx context.Context, r Range) error {
 	err := l.load(ctx)
 	if err != nil || len(l.record) == 0 {
 		return err
@@ -222,12 +230,14 @@ func (l *Lease) see(r record, version string) {
 	l.version = version
 	l.seenAt = time.Now()
 	l.isStale = false
+	l.noteOthers()
 }
 
 // write makes the origin have ranges as the mount's hold. It relies on the record that it saw last, so a lease that
 // nobody else uses takes one request.
 func (l *Lease) write(ctx context.Context, ranges []Range) error {
 	refusals := 0
+	slowdowns := 0
 	for attempts := 0; ; attempts++ {
 		isOld := l.version != "" && time.Since(l.seenAt) > trustedAge
 		isFresh := l.isStale || (isOld && !l.mayDelete(ranges))
@@ -238,9 +248,15 @@ func (l *Lease) write(ctx context.Context, ranges []Range) error {
 		}
 		before := l.version
 		err := l.attempt(ctx, ranges)
+		if err == nil && len(ranges) > 0 && !l.isCertain() && slowdowns < maxSlowdowns {
+			slowdowns++
+			err = objstore.ErrChanged // the write has taken so long that the hold may have expired
+		}
 		conflict, isConflict := errors.AsType[*Conflict](err)
 		isRace := errors.Is(err, objstore.ErrChanged) || (isConflict && (conflict.closing || !isFresh))
-		if !isRace {
+		if objstore.IsSlowdown(err) && slowdowns < maxSlowdowns {
+			slowdowns++
+		} else if !isRace {
 			return err
 		}
 		l.isStale = true
@@ -262,9 +278,14 @@ func (l *Lease) write(ctx context.Context, ranges []Range) error {
 // each refusal means that another mount has taken the lease within one round trip.
 const maxRefusals = 64
 
+// maxSlowdowns bounds the writes that the origin has asked to slow down for their whole timeout. GCS and R2 take one
+// change a second for a name, for which all waiting mounts compete.
+const maxSlowdowns = 10
+
 // mayDelete reports whether a change to ranges can simply delete the record, because no other mount may replace it.
 func (l *Lease) mayDelete(ranges []Range) bool {
-	return len(ranges) == 0 && l.isCertain() && slices.Contains(l.record[l.table.cfg.Holder].Ranges, Whole)
+	own := l.record[l.table.cfg.Holder]
+	return len(ranges) == 0 && l.isCertain() && slices.Contains(own.Ranges, Whole) && !own.Spare
 }
 
 // attempt tries once to replace the mount's hold in l.record.
@@ -298,7 +319,7 @@ func (l *Lease) attempt(ctx context.Context, ranges []Range) error {
 	expires := now.Add(Lifetime).UnixNano()
 	switch {
 	case len(ranges) > 0:
-		next[holder] = hold{Ranges: ranges, Expires: expires}
+		next[holder] = l.holdFor(ranges, next, expires)
 		err = l.swap(ctx, next)
 		if err == nil {
 			l.writtenAt.Store(&start)
@@ -348,6 +369,7 @@ func (l *Lease) swap(ctx context.Context, next record) error {
 	switch {
 	case err == nil:
 		l.see(next, version)
+		l.burst.isSpare = next[l.table.cfg.Holder].Spare
 	case !errors.Is(err, objstore.ErrChanged): // it may have succeeded, so Run must write again
 		l.isStale = true
 		l.writtenAt.Store(nil)
@@ -357,6 +379,7 @@ func (l *Lease) swap(ctx context.Context, next record) error {
 
 // drop notes that the origin has no hold of the mount.
 func (l *Lease) drop() {
+	l.burst.isSpare = false
 	l.writtenAt.Store(nil)
 	l.epoch = 0
 	if l.forget != nil {

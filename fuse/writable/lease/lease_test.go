@@ -29,6 +29,10 @@ type bucket struct {
 	requests     int
 	lostReplies  int // in a hundred
 	deniesDelete bool
+	writes       int
+	// isLimited allows one change a second, as GCS and R2 do.
+	isLimited bool
+	changedAt time.Time
 }
 
 func (b *bucket) request(serve func()) {
@@ -51,14 +55,30 @@ func (b *bucket) LoadLease(context.Context, string) (data []byte, version string
 	return []byte(version), version, err
 }
 
-func (b *bucket) SwapLease(_ context.Context, _ string, data []byte, previous string) (_ string, err error) {
+func (b *bucket) SwapLease(ctx context.Context, _ string, data []byte, previous string) (version string, err error) {
+	err = objstore.Repeat(ctx, time.Minute, func() (err error) {
+		version, err = b.swap(data, previous)
+		return err
+	})
+	return version, err
+}
+
+func (b *bucket) swap(data []byte, previous string) (_ string, err error) {
 	if len(data) == 0 && b.deniesDelete {
 		return "", objstore.ErrPermission
 	}
 	b.request(func() {
-		if b.content != previous && b.content != "" {
+		b.writes++
+		switch {
+		case b.isLimited && time.Since(b.changedAt) < time.Second:
+			err = objstore.ErrThrottled
+			return
+		case b.content != previous && b.content != "":
 			err = objstore.ErrChanged
-		} else if len(data) > 0 {
+			return
+		}
+		b.changedAt = time.Now()
+		if len(data) > 0 {
 			b.content = string(data)
 			if b.rng.IntN(100) < b.lostReplies {
 				err = objstore.ErrChanged
@@ -105,7 +125,10 @@ func (b *bucket) mount(t *testing.T, holder string) *mount {
 
 func (m *mount) hold(r lease.Range) error {
 	ctx := context.Background()
-	return m.With(ctx, key, func(l *lease.Lease) error { return l.Hold(ctx, []lease.Range{r}) })
+	return m.With(ctx, key, func(l *lease.Lease) error {
+		l.NoteUse()
+		return l.Hold(ctx, []lease.Range{r})
+	})
 }
 
 func (m *mount) await(r lease.Range) error {
@@ -120,7 +143,10 @@ func (m *mount) await(r lease.Range) error {
 
 func (m *mount) release() error {
 	ctx := context.Background()
-	return m.With(ctx, key, func(l *lease.Lease) error { return l.Reduce(ctx, nil) })
+	return m.With(ctx, key, func(l *lease.Lease) error {
+		l.NoteUse()
+		return l.Reduce(ctx, nil)
+	})
 }
 
 func isConflict(err error) bool {
@@ -252,6 +278,59 @@ func TestManyReadersAllSucceed(t *testing.T) {
 			b.mu.Lock()
 			defer b.mu.Unlock()
 			t.Logf("%d readers took %v and %d requests", readers, time.Since(start), b.requests)
+		})
+	}
+}
+
+func TestWaitersOutlastARateLimit(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		b := &bucket{rng: rand.New(rand.NewPCG(1, 0)), isLimited: true}
+		var all sync.WaitGroup
+		for i := range 48 {
+			m := b.mount(t, fmt.Sprint(i))
+			all.Go(func() {
+				if err := errors.Join(m.await(lease.Whole), m.release()); err != nil {
+					t.Error(err)
+				}
+			})
+		}
+		all.Wait()
+	})
+}
+
+// The rule: a mount that keeps changing its ranges makes few writes. No other mount ever gets a range that it uses, or
+// is refused one that it does not.
+func TestBurstIsCheapAndInvisible(t *testing.T) {
+	for seed := range uint64(30) {
+		synctest.Test(t, func(t *testing.T) {
+			rng := rand.New(rand.NewPCG(seed, 1))
+			b := &bucket{rng: rand.New(rand.NewPCG(seed, 0))}
+			busy, other := b.mount(t, "busy"), b.mount(t, "other")
+			random := func() lease.Range {
+				start := rng.Uint64N(3)
+				return lease.Range{Start: start, End: start, Exclusive: rng.IntN(2) == 0}
+			}
+			var used lease.Range
+			for range 200 {
+				used = random()
+				if err := errors.Join(busy.release(), busy.hold(used)); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(10 * time.Millisecond)
+			}
+			b.mu.Lock()
+			writes := b.writes
+			b.mu.Unlock()
+			wanted := random()
+			done := make(chan error, 1)
+			go func() { done <- other.hold(wanted) }()
+			for len(done) == 0 { // the burst goes on
+				_ = busy.hold(used) // it has that range already
+				time.Sleep(10 * time.Millisecond)
+			}
+			if err := <-done; isConflict(err) != used.Conflicts(wanted) || writes > 10 {
+				t.Errorf("seed %d: after %d writes, %v beside %v gets %v", seed, writes, wanted, used, err)
+			}
 		})
 	}
 }

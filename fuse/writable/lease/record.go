@@ -48,6 +48,9 @@ type hold struct {
 	Expires int64 `json:"expires"`
 	// Closing means that the holder excludes the others only to delete the record.
 	Closing bool `json:"closing,omitempty"`
+	// Spare means that Ranges may be more than the holder needs, and Wanted that another mount waits for the rest.
+	Spare  bool `json:"spare,omitempty"`
+	Wanted bool `json:"wanted,omitempty"`
 }
 
 // A record is the content of a lease. It maps the IDs of mounts to their holds.
