@@ -19,14 +19,17 @@ func testExitWaitsForStore(w writeTest) {
 	w.save(w.a+"best.json", "old\n")
 	w.failStores(func() *origin.Fault { return &origin.Fault{Status: 403} })
 	program := w.startJob("sh", "-c", "exec /bin/echo new >"+w.a+"best.json")
-	w.awaitWaitingCloses(1)
+	creator := w.startJob("sh", "-c", "exec /bin/echo part >"+w.a+"part-2")
+	w.awaitWaitingCloses(2)
 	time.Sleep(8 * time.Second) // longer than the grace of an exiting process
-	if program.ended() {
-		w.Error("the program has exited while other nodes read the old file")
+	if program.ended() || creator.ended() {
+		w.Error("a program has exited while other nodes miss its output")
 	}
 	w.c.Origin.SetFault(nil)
 	w.ok(program.wait())
+	w.ok(creator.wait())
 	w.want("best.json", "new\n")
+	w.want("part-2", "part\n")
 }
 
 // The kernel kills the daemon as soon as the container's first process has exited.

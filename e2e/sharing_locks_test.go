@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/minio/minio-go/v7"
+
 	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/origin"
 )
@@ -114,6 +116,8 @@ func TestLostNode(t *testing.T) {
 	w := newWriteTest(t, start(t, cluster.Options{Nodes: 2}))
 	a, b := w.console(w.a), w.console(w.b)
 	a.do(`lock = open("lock", "w"); flock(lock, LOCK_EX); data = open("data", "wb", 0); data.write(b"late")`)
+	w.put("big/model", randomText(65<<20))
+	a.do(`deleted = open("big/model"); os.unlink("big/model")`)
 	late := w.console(w.a)
 	late.do(`lock = open("lock2", "w"); flock(lock, LOCK_EX)`)
 	w.saveMany("tmp", 4)
@@ -141,6 +145,15 @@ func TestLostNode(t *testing.T) {
 		t.Errorf("the lock was free after %v", took)
 	}
 	b.do(`os.mkdir("other"); open("other/new", "w").close(); os.rename("other", "final")`)
+	eventually(t, time.Minute, "the copy of the deleted file is gone", func() (bool, string) {
+		b.do(`os.listdir("big")`)
+		for o := range w.s3.ListObjects(t.Context(), bucket, minio.ListObjectsOptions{Prefix: w.prefix + "big/"}) {
+			if o.Size > 1<<20 {
+				return false, o.Key
+			}
+		}
+		return true, ""
+	})
 	b.do(`lock2 = open("lock2", "a"); flock(lock2, LOCK_EX); f = open("state", "w"); f.write("successor"); f.close()`)
 	w.ok(node.Signal(syscall.SIGCONT))
 	late.expect("ESTALE", `os.truncate("state", 0)`)

@@ -36,7 +36,7 @@ func TestSharedWrites(t *testing.T) {
 		"arrival": testRenamedDirectoryAppearsWhole, "times": testTimesAcrossNodes, "sqlite": testSharedDatabase,
 		"backups": testBackupsStayInTheirDirectory, "abandoned": testAbandonedArrivalInRenamedDirectory,
 		"moved-lock": testLockInRenamedDirectory, "backup-of-rename": testBackupOfRename,
-		"locked-place": testLockedFileKeepsItsPlace,
+		"locked-place": testLockedFileKeepsItsPlace, "set-times": testSetTimesAcrossNodes,
 	} {
 		t.Run(name, func(t *testing.T) { test(newWriteTest(t, c)) })
 		t.Run(name+"-peer", func(t *testing.T) { test(newWriteTest(t, c, peerDurability)) })
@@ -44,6 +44,8 @@ func TestSharedWrites(t *testing.T) {
 	t.Run("renamed-open", func(t *testing.T) { testOpenFileIsSentOnce(newWriteTest(t, c)) })
 	t.Run("killed-reader", func(t *testing.T) { testKilledReaderLosesItsLock(newWriteTest(t, c)) })
 	t.Run("debugger", func(t *testing.T) { testDebuggerStopsLockWait(newWriteTest(t, c)) })
+	t.Run("complete", func(t *testing.T) { testKilledWriterHadFinished(newWriteTest(t, c)) })
+	t.Run("follower", func(t *testing.T) { testFollowerLearnsOfGrowth(newWriteTest(t, c)) })
 	t.Run("exit", func(t *testing.T) { testExitWaitsForStore(newWriteTest(t, c)) })
 	t.Run("restart", func(t *testing.T) { testLocksSurviveRestart(newWriteTest(t, c)) })
 	t.Run("interrupted-lock", func(t *testing.T) { testInterruptedLockShowsCurrentContent(newWriteTest(t, c)) })
@@ -108,6 +110,11 @@ func testOpenFilesSurvive(w writeTest) {
 	w.ok(errors.Join(os.Remove(w.a+"deleted"), os.Rename(w.a+"new", w.a+"replaced"), os.RemoveAll(w.a+"d")))
 	w.want("replaced", "new")
 	w.ok(w.shell(`[ "$(ls -A ` + w.b + `)" = replaced ]`))
+	for o := range w.s3.ListObjects(w.Context(), bucket, minio.ListObjectsOptions{Prefix: w.prefix, Recursive: true}) {
+		if o.Size > 1<<20 && !strings.HasPrefix(o.Key, w.prefix+"d/") {
+			w.Errorf("%s has data outside its directory", o.Key)
+		}
+	}
 	for name, f := range files {
 		if data, err := io.ReadAll(f); string(data) != contents[name] {
 			w.Errorf("%s has %d bytes after its removal: %v", name, len(data), err)

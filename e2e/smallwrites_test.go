@@ -26,7 +26,8 @@ func testRequestsOfSmallWrites(t *testing.T, saved int, flags ...string) {
 		requests, lists int // for each file
 	}{
 		{"plain", `save(name)`, 4 - saved, 1},
-		{"unpacked", `save(name); os.utime(name, (1, 1)); os.chmod(name, 0o600)`, 6 - saved, 1},
+		// A time that is set after the close takes a second upload, and a look at the file's encryption.
+		{"unpacked", `save(name); os.utime(name, (1, 1)); os.chmod(name, 0o600)`, 9 - 2*saved, 1},
 		// Three requests take, use and release the lease that gives the rename one winner. One looks for a lock.
 		{"renamed", `save(name + ".partial"); os.replace(name + ".partial", name)`, 14 - 2*saved, 2},
 		{"exclusive", `f = open(name, "x"); f.write("content"); f.close()`, 7 - saved, 1},

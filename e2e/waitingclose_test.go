@@ -320,7 +320,14 @@ func testBackgroundClose(w writeTest) {
 	w.faultWrites(func(_ int64, key string) *origin.Fault {
 		return map[string]*origin.Fault{"d/exited": {Status: 403}, "tfevents": {Status: 403}, "killed": {Status: 503}}[key]
 	})
-	exiting := w.startWriter("d/exited", "os._exit(0)")
+	gate := w.TempDir() + "/gate"
+	w.ok(syscall.Mkfifo(gate, 0o600))
+	// The exit waits until the writer's parent has ended. cat then sees the end of its input.
+	const exits = `import os, sys; os.write(os.open(sys.argv[1], os.O_WRONLY|os.O_CREAT), b"new\0"); os._exit(0)`
+	exiting := w.startJob("sh", "-c", `(python3 -c "$0" "$1" & read -r _ <"$2") | cat`, exits, w.a+"d/exited", gate)
+	w.awaitWaitingCloses(1)
+	time.Sleep(3 * time.Second) // the mount notes the parent once a second
+	w.ok(os.WriteFile(gate, []byte("\n"), 0))
 	killed := w.startJob("bash", "-c", "exec >"+w.a+"killed 2>&1; echo line; kill -TERM $$")
 	w.ok(w.shell("echo 1 >>tfevents; echo 2 >>tfevents; true"))
 	w.ok(exiting.wait())

@@ -91,6 +91,7 @@ func (o objectWriter) join(ctx context.Context, v *save) (objstore.Info, error) 
 		return objstore.Info{}, err
 	}
 	joined.IsLog = v.content.IsLog
+	joined.KeepsKey = true
 	joined.Saved = v.content.Saved
 	_, err = o.attemptAppend(ctx, v, joined)
 	return result, err

@@ -261,11 +261,11 @@ func (c closing) mustLeave(fate process.Fate) bool {
 	return fate == process.Exiting && c.fs.graceIsOver(c.caller.Pid) && !c.wouldMislead()
 }
 
-// wouldMislead reports whether a program that starts after the caller's exit could read an older version of the file.
-// It cannot if the origin has none or does not answer, or if the caller's parent no longer waits to start one.
+// wouldMislead reports whether a program that starts after the caller's exit could miss the file's changes.
+// It cannot if the origin does not answer, or if the caller's parent no longer waits to start one.
 func (c closing) wouldMislead() bool {
 	s := c.fs.nodes.state(c.node)
-	if s.version == "" || !s.unsaved() || time.Since(c.started) > maxKilledWait {
+	if !s.unsaved() || time.Since(c.started) > maxKilledWait {
 		return false
 	}
 	if c.isOrphaned() {
@@ -273,8 +273,8 @@ func (c closing) wouldMislead() bool {
 	}
 	ctx, cancel := context.WithTimeout(c.fs.ctx, kernel.ExitGrace)
 	defer cancel()
-	found, err := c.fs.objects.findObject(ctx, s.key)
-	return err == nil && found.ETag != ""
+	_, err := c.fs.objects.findObject(ctx, s.key)
+	return err == nil
 }
 
 // isOrphaned reports whether the caller's parent has changed since the first call.

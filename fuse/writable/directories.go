@@ -186,7 +186,7 @@ func (d directories) empty(ctx context.Context, key string, mustExist bool) erro
 		found, err = d.checkEmpty(ctx, key+"/")
 	}
 	if err == nil {
-		err = d.moveKeptOut(ctx, key)
+		err = d.moveKeptOut(key)
 	}
 	if err != nil {
 		return err
@@ -232,10 +232,12 @@ func (d directories) WaitDir(ctx context.Context, in *gofuse.ReadIn) gofuse.Stat
 	}
 	d.listings.remove(in.NodeId, in.Fh) // a rewind must not need memory for two listings
 	dir := tree.DirPrefix(s.key)
-	entries, err := d.entries(ctx, d.originForListing(ctx, in.Pid, dir), dir, new(remains))
+	var found remains
+	entries, err := d.entries(ctx, d.originForListing(ctx, in.Pid, dir), dir, &found)
 	if err != nil {
 		return d.cfg.Status(err, "list", s.key)
 	}
+	d.collectKept(found.transient)
 	entries["."] = tree.Entry{Kind: tree.Dir}
 	entries[".."] = tree.Entry{Kind: tree.Dir}
 	list := make([]listed, 0, len(entries))

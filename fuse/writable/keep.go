@@ -8,7 +8,9 @@ import (
 	"maps"
 	"path"
 	"slices"
+	"syscall"
 
+	"github.com/shardwell/shardwell/fuse/writable/lease"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -18,7 +20,13 @@ import (
 // maxDownloadedBytes is the size up to which a download is preferred. It takes about as long as a copy at the origin.
 const maxDownloadedBytes = 64 << 20
 
-const forOpenFile = "open"
+// The purposes of a kept object and of its lease. If the lease expires, any mount may delete the object.
+const (
+	forOpenFile = "kept"
+	forKeeping  = "keeping"
+)
+
+func keepingKey(kept string) string { return objstore.TransientKey(kept, forKeeping) }
 
 // Readers says how the programs that have a file open for reading only get its content.
 type Readers uint8
@@ -70,7 +78,16 @@ func (o objectWriter) copyBeside(ctx context.Context, version objstore.Info, bes
 		return objstore.Info{}, err
 	}
 	dir, _ := path.Split(beside)
-	return copyAtOrigin(ctx, w, sources, version.Key, objstore.TransientKey(dir+rand.Text(), forOpenFile))
+	key := objstore.TransientKey(dir+rand.Text(), forOpenFile)
+	var kept objstore.Info
+	err := o.awaitLease(ctx, keepingKey(key))
+	if err == nil {
+		kept, err = copyAtOrigin(ctx, w, sources, version.Key, key)
+	}
+	if err != nil {
+		o.releaseLease(keepingKey(key), 0)
+	}
+	return kept, err
 }
 
 // unlinkKeeping records that the file has lost its name. kept is the result of keepOpen.
@@ -89,7 +106,7 @@ func (f file) unlinkKeeping(kept objstore.Info) {
 	})
 }
 
-// dropKept deletes a result of keepOpen in the background. What it misses goes with the directory.
+// dropKept deletes a result of keepOpen in the background. What it misses is left to collectKept.
 func (c *core) dropKept(kept objstore.Info) {
 	if kept.Key == "" {
 		return
@@ -105,6 +122,7 @@ func (c *core) dropKept(kept objstore.Info) {
 			c.cfg.Logger.Warn("cannot delete the copy of a removed file", "key", kept.Key, "error", err)
 		}
 		c.cfg.Backend.Removed(kept)
+		c.releaseLease(keepingKey(kept.Key), 0)
 	})
 }
 
@@ -116,14 +134,37 @@ func (f file) endKeeping() {
 	}
 }
 
-// moveKeptOut moves the kept objects out of a directory that is about to be removed or renamed, and into its parent.
-func (c *core) moveKeptOut(ctx context.Context, dir string) error {
+// collectKept deletes, in the background, the kept objects among keys whose mount is gone.
+func (c *core) collectKept(keys []string) {
+	keys = slices.DeleteFunc(keys, func(key string) bool { return !objstore.IsTransientFor(key, forOpenFile) })
+	if len(keys) == 0 || !c.collecting.TryLock() {
+		return
+	}
+	c.background.Go(func() {
+		defer c.collecting.Unlock()
+		for _, key := range keys {
+			err := c.leases.With(c.ctx, keepingKey(key), func(l *lease.Lease) error {
+				if l.Epoch() != 0 { // this mount holds it
+					return syscall.EBUSY
+				}
+				return l.Hold(c.ctx, whole)
+			})
+			if err == nil {
+				c.dropKept(objstore.Info{Key: key})
+			}
+		}
+	})
+}
+
+// moveKeptOut downloads the kept objects of a directory that is about to be removed or renamed. Elsewhere in the
+// bucket, another policy could apply to them.
+func (c *core) moveKeptOut(dir string) error {
 	for _, n := range c.nodes.keptFiles() {
 		if !isWithin(c.nodes.state(n).key, dir) {
 			continue
 		}
 		n.content.Lock()
-		err := file{n, c}.moveKept(ctx, dir)
+		err := file{n, c}.downloadKept()
 		n.content.Unlock()
 		if err != nil {
 			return err
@@ -132,17 +173,16 @@ func (c *core) moveKeptOut(ctx context.Context, dir string) error {
 	return nil
 }
 
-func (f file) moveKept(ctx context.Context, beside string) error {
-	s := f.current()
-	if !s.Kept {
+func (f file) downloadKept() error {
+	if !f.current().Kept {
 		return nil
 	}
-	kept, err := f.fs.objects.copyBeside(ctx, s.info(), beside)
-	if errors.Is(err, objstore.ErrNotExist) { // another mount has removed the directory
+	err := f.stageStored()
+	if errors.Is(err, objstore.ErrNotExist) || errors.Is(err, objstore.ErrChanged) { // another mount has removed it
 		return nil
 	}
 	if err == nil {
-		f.unlinkKeeping(kept)
+		f.endKeeping()
 	}
 	return err
 }

@@ -2,10 +2,12 @@ package writable
 
 import (
 	"context"
+	"io"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/shardwell/shardwell/fuse/checkpoint"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable/pattern"
 )
@@ -25,7 +27,8 @@ func (c *core) mayBeLog(key string) bool {
 
 // survivesKill reports whether the changes to a file are stored if its writers are killed.
 func (c *core) survivesKill(s state) bool {
-	return s.Log || (!c.cfg.AtomicFiles.Match(s.key) && !s.isPart())
+	isUsable := s.isComplete || !c.cfg.AtomicFiles.Match(s.key)
+	return s.Log || (isUsable && !s.isPart())
 }
 
 func (s state) isPart() bool { return strings.HasSuffix(s.key, tree.PartSuffix) }
@@ -60,6 +63,10 @@ func (f file) markKilled(killed []*writer) {
 	survivor := f.findWriter(func(w *writer) bool { return isAuthor(w) && !slices.Contains(killed, w) })
 	if survivor != nil || !slices.ContainsFunc(killed, isAuthor) {
 		return
+	}
+	if f.staged != nil && s.gapless == s.Size && !f.fs.survivesKill(s) {
+		s.isComplete = checkpoint.IsComplete(io.NewSectionReader(f.staged, 0, s.Size))
+		f.update(func(current *state) { current.isComplete = s.isComplete })
 	}
 	_, f.storeErr = f.fs.closeStatus(f.node) // the timer can notice a kill before the close does
 	if s.Log || (f.fs.survivesKill(s) && f.storeErr == nil) {

@@ -62,6 +62,9 @@ func (c *core) openLeases() {
 		if s.Claimed {
 			needed[objstore.TransientKey(s.key, forCreation)] = whole
 		}
+		if s.Kept && objstore.IsTransientFor(s.key, forOpenFile) { // version 0.8 has used another name, and no lease
+			needed[keepingKey(s.key)] = whole
+		}
 		if s.Rename.NewParent != 0 {
 			needed[objstore.TransientKey(s.key, forRemoval)] = whole
 			needed[objstore.TransientKey(c.keyOf(s.Rename.NewParent, s.version), forRemoval)] = whole

@@ -38,6 +38,8 @@ func (f file) modify(keep int64, change func(*staging.File) error) error {
 		s.Changes++
 		s.Dirty = true
 		s.Written = true
+		s.hasChosenTime = false
+		s.isComplete = false
 	})
 	if err := change(f.staged); err != nil {
 		return f.failChange(err)
@@ -80,6 +82,7 @@ func (f file) stage(keep int64) (staging.ID, error) {
 		staged.Close()
 		return 0, err
 	}
+	staged.KeepsKey = keep > 0 && s.version != ""
 	f.staged = staged
 	return id, nil
 }
@@ -159,6 +162,9 @@ func (f file) write(in *gofuse.WriteIn, data []byte, mayCatchUp bool) error {
 	f.setStake(w, author)
 	f.fs.nodes.updateContent(f.node, func(s *state) {
 		s.noteChange(off)
+		if off <= s.gapless {
+			s.gapless = max(s.gapless, off+int64(len(data)))
+		}
 		s.Joinable = isAppend && s.Appended && (s.Joinable || !s.Dirty)
 		s.Killed = false // the close or death of w stores the file
 	})
@@ -210,6 +216,7 @@ func (f file) truncate(w *writer, size uint64) error {
 	}
 	f.update(func(s *state) {
 		s.noteChange(int64(size))
+		s.gapless = min(s.gapless, int64(size))
 		s.Joinable = false
 	})
 	for _, other := range f.writers {

@@ -38,6 +38,7 @@ type mount struct {
 	store  *dir.Store
 	area   staging.Area
 	stores atomic.Int64
+	edits  atomic.Int64                                // stores that keep the KMS key
 	fault  atomic.Pointer[func(context.Context) error] // precedes each store
 	keys   atomic.Pointer[keyedOrigin]                 // replaces the writer of copies
 }
@@ -192,6 +193,9 @@ func (m *mount) Origin() (objstore.Writer, error) {
 
 func (m *mount) Store(ctx context.Context, f *staging.File, key, previous string) (objstore.Info, error) {
 	m.stores.Add(1)
+	if f.KeepsKey {
+		m.edits.Add(1)
+	}
 	content, err := f.Content()
 	if fault := m.fault.Load(); fault != nil && err == nil {
 		err = (*fault)(ctx)

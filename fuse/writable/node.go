@@ -39,7 +39,8 @@ type node struct {
 	// overdue is the store of a log that a close or sync has left to the timer, or nil.
 	overdue atomic.Pointer[wait]
 
-	unaccessed atomic.Bool // opened with O_RDWR, and neither read nor written since; see noteIfUnaccessed
+	polledAt   atomic.Int64 // see core.isPollDue
+	unaccessed atomic.Bool  // opened with O_RDWR, and neither read nor written since; see noteIfUnaccessed
 
 	locking   sync.Mutex    // held to change the node's locks; acquired before their lease, and never under content
 	lockEpoch atomic.Uint64 // of that lease when a lock last made the node catch up

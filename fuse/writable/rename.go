@@ -233,6 +233,7 @@ func (r renamer) resend(
 	ctx context.Context, h *gofuse.InHeader, content *staging.File, source, target objstore.Info,
 ) (info objstore.Info, err error) {
 	err = r.objects.removeFrom(ctx, h.NodeId, func(w objstore.Namespace) error {
+		content.Saved.FileTime = r.nodes.state(r.nodes.find(source.Key)).chosenTime()
 		info, err = r.cfg.Backend.Store(ctx, content, target.Key, target.ETag)
 		if err != nil {
 			return err

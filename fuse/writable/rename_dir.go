@@ -94,7 +94,7 @@ func (r renamer) prepareMove(ctx context.Context, e exclusion, from, to string) 
 	case len(found.arriving) > 0:
 		return syscall.ENOTEMPTY
 	}
-	if err := cmp.Or(r.moveKeptOut(ctx, from), r.moveKeptOut(ctx, to)); err != nil {
+	if err := cmp.Or(r.moveKeptOut(from), r.moveKeptOut(to)); err != nil {
 		return err
 	}
 	return r.sweep(ctx, to+"/", found)

@@ -36,7 +36,10 @@ func (o objectWriter) save(ctx context.Context, v *save) (objstore.Info, error) 
 	}
 	defer o.announce(v.target.Key)
 	v.content.Saved.Mode = v.of.chosenMode()
+	v.content.Saved.FileTime = v.of.chosenTime()
 	isRename := v.target.Key != v.of.key
+	isInherited := v.node.inherited && v.of.Appended // its staging file has lost the flag
+	v.content.KeepsKey = (v.content.KeepsKey || isInherited) && !isRename
 	if v.of.Joinable && !isRename {
 		return o.saveAppends(ctx, v)
 	}
@@ -69,6 +72,7 @@ func (o objectWriter) recordStore(n *node, changes uint64, info, replaced objsto
 		s.Torn = s.Torn && s.Dirty
 		s.Appended = s.rewrittenAt <= changes
 		s.copiedVersion = ""
+		s.gapless = 0
 		s.Storing = false
 		s.StoredAt = time.Now().UnixNano()
 		if s.Awaited <= changes {

@@ -84,6 +84,10 @@ type state struct {
 	withheld   uint32 // see [objstore.Info.Withheld]; likewise
 
 	// These fields do not survive a restart, which at worst causes a further copy.
+	fileTime      int64  // the latest [objstore.Info.FileTime] that a lookup has found
+	hasChosenTime bool   // a program has set ModTime since the last change
+	gapless       int64  // the bytes from the start that have been written since the last store or truncation
+	isComplete    bool   // the killed writers had finished; see checkpoint.IsComplete
 	lostLease     error  // the result of core.fence for a writer that has opened the file
 	childKilledAt uint64 // the Changes when a process that had only inherited the empty file was killed
 	rewrittenAt   uint64 // the Changes after the latest one that did not add to the end

@@ -65,6 +65,10 @@ func (f file) commitWith(ctx context.Context, rule replaceRule) error {
 		f.fs.cfg.Backend.Stats().Replaced.Add(1)
 	}
 	f.setStored(info, v.target)
+	wasStreamed := s.Size > objstore.MinPartBytes && f.fs.cfg.writeBehind() == Immediate
+	if wasStreamed && s.hasChosenTime && info.FileTime != s.chosenTime() && info.ETag != joinedVersion {
+		return f.copyWithTime(ctx) // the upload began before the time was set
+	}
 	return nil
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -36,9 +37,11 @@ func (w *Writer) Copy(ctx context.Context, from objstore.Info, to, previous stri
 	return w.CopyObject(ctx, src, to, previous)
 }
 
-// CopyObject makes a server-side copy of src. Unlike [Writer.Copy], it does not look up the source first.
+// CopyObject makes a server-side copy of src. Unlike [Writer.Copy], it does not look up the source first. The
+// copy gets the times of [objstore.WithSaved], if any.
 func (w *Writer) CopyObject(ctx context.Context, src Object, to, previous string) (objstore.Info, error) {
 	c := Write{Key: to, Previous: previous, Size: src.Size, Metadata: w.mark(metadataOfCopy(src), newWriteID())}
+	maps.Copy(c.User, metadataOfSave(ctx).User)
 	return w.copy(ctx, c, src.Info, w.bucket.Begin == nil) // Azure cannot free the parts of a rejected copy
 }
 

@@ -21,7 +21,8 @@ var errFrozen = errors.New("the staging file has been given away already")
 // file has been closed or replaced with a copy.
 type Content struct {
 	*io.SectionReader
-	Saved objstore.Saved // of the File
+	Saved    objstore.Saved // of the File
+	KeepsKey bool           // likewise
 
 	file   *os.File
 	sums   *checksums
@@ -41,7 +42,8 @@ func (f *File) Content() (Content, error) { return f.content(f.size), f.sync() }
 func (f *File) Draft() Content { return f.content(math.MaxInt64) }
 
 func (f *File) content(size int64) Content {
-	return Content{io.NewSectionReader(f.file, 0, size), f.Saved, f.file, f.sums, f.disk.Dir, f.space, &f.frozen}
+	section := io.NewSectionReader(f.file, 0, size)
+	return Content{section, f.Saved, f.KeepsKey, f.file, f.sums, f.disk.Dir, f.space, &f.frozen}
 }
 
 // Checksum implements [chunk.Checksummer].

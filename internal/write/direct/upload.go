@@ -173,6 +173,10 @@ func (u *upload) start(ctx context.Context, w objstore.PartWriter) {
 	lasting, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(cleanupTimeout, cancel) })()
+	w, u.beginErr = withKeyFor(ctx, w, u.content, u.key, u.previous)
+	if u.beginErr != nil {
+		return
+	}
 	u.token, u.beginErr = w.Begin(objstore.WithSaved(lasting, u.content.Saved), u.key, u.backend.Prefix)
 	if u.beginErr == nil {
 		b := u.backend

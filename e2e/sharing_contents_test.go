@@ -1,0 +1,56 @@
+package e2e_test
+
+import (
+	"fmt"
+	"os"
+	"time"
+)
+
+// Programs set a file's time before or after they close it, and some rename it then.
+func testSetTimesAcrossNodes(w writeTest) {
+	source := w.TempDir()
+	set := time.Unix(1_600_000_000, 0)
+	sizes := []int{0, 10, 2 << 20, multipartBytes}
+	for _, size := range sizes {
+		name := fmt.Sprint(source, "/", size)
+		w.ok(os.WriteFile(name, []byte(randomText(size)), 0o644))
+		w.ok(os.Chtimes(name, set, set))
+	}
+	w.ok(w.shell(fmt.Sprintf(`set -e; cp -rp %[1]s cp; rsync -rt %[1]s/ rsync; cp -r %[1]s later
+ls -l %[2]slater; touch -c -r %[1]s/0 later/*`, source, w.b)))
+	w.sync()
+	for _, dir := range []string{"cp/", "rsync/", "later/"} {
+		for _, size := range sizes {
+			name := fmt.Sprint(dir, size)
+			for _, mount := range []string{w.a, w.b} {
+				info, err := os.Stat(mount + name)
+				w.ok(err)
+				if !info.ModTime().Equal(set) {
+					w.Errorf("%s has the time %v", mount+name, info.ModTime())
+				}
+			}
+			w.wantMounted(name, randomText(size))
+		}
+	}
+}
+
+// Python's Pool kills workers that have saved their results, but have not closed them.
+func testKilledWriterHadFinished(w writeTest) {
+	w.save(w.a+"half.pt", "previous")
+	worker := w.console(w.a)
+	worker.do(`import zipfile; whole = open("whole.pt", "wb", 0); half = open("half.pt", "wb", 0)`)
+	worker.do(`archives = [zipfile.ZipFile(f, "w") for f in (whole, half)]`)
+	worker.do(`[z.writestr("data", "tensor") for z in archives]; archives[0].close()`)
+	worker.kill()
+	w.console(w.b).do(`import zipfile; assert zipfile.ZipFile("whole.pt").read("data") == b"tensor"`)
+	w.syncAfterLosses()
+	w.want("half.pt", "previous")
+}
+
+func testFollowerLearnsOfGrowth(w writeTest) {
+	w.save(w.a+"log", "1\n")
+	follower := w.console(w.b)
+	follower.do(`import signal, time; signal.alarm(30); log = open("log", "rb", 0); assert log.read() == b"1\n"`)
+	w.ok(w.shell("echo 2 >>log"))
+	follower.expect("ESTALE", `while not log.read(1): time.sleep(0.05)`)
+}
