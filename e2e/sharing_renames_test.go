@@ -178,3 +178,53 @@ func testBackupOfRename(w writeTest) {
 	b.do(fmt.Sprintf(`assert len(glob.glob("run/.shardwell-recovered-*/final/*")) == %d`, files))
 	b.do(`shutil.rmtree("sealed"); assert "sealed" not in os.listdir()`)
 }
+
+// Another node closes a file at each step of a rename. The file moves too, or one of the two calls fails.
+func testSaveDuringRename(w writeTest) {
+	for i, step := range []struct {
+		method, key string
+		mustMove    bool
+	}{
+		{http.MethodPut, "final0/1", true},
+		{http.MethodDelete, "tmp1/1", false},
+		{http.MethodPut, "tmp2/late", false}, // the whole rename happens during the upload
+	} {
+		from, to := fmt.Sprint("tmp", i), fmt.Sprint("final", i)
+		w.saveMany(from+"/sub", 1)
+		w.saveMany(from, 2)
+		mover, saver := w.console(w.a), w.console(w.b)
+		saver.do(fmt.Sprintf(`f = open("%s/late", "w"); f.write("late"); f.flush()`, from))
+		reached, release := make(chan struct{}), make(chan struct{})
+		signal := sync.OnceFunc(func() { close(reached) })
+		w.c.Origin.SetFault(func(r origin.Request) *origin.Fault {
+			if r.Method != step.method || r.Key != w.prefix+step.key {
+				return nil
+			}
+			signal()
+			return &origin.Fault{Hang: release}
+		})
+		first, second := mover, saver
+		calls := map[*console]string{mover: fmt.Sprintf(`os.rename(%q, %q)`, from, to), saver: `f.close()`}
+		if strings.HasSuffix(step.key, "late") {
+			first, second = saver, mover
+		}
+		first.send(calls[first])
+		<-reached
+		second.send(calls[second])
+		results := second.result()
+		if step.mustMove {
+			for _, dir := range []string{to, to + "/sub"} {
+				if _, err := w.c.Nodes[1].Mount(bucketURI+w.prefix+dir, "--writable"); err == nil {
+					w.Errorf("%s was mounted during its rename", dir)
+				}
+			}
+		}
+		close(release)
+		results += first.result()
+		hasMoved := w.stored(to+"/late") == "late"
+		if (results == "okok") != hasMoved || (step.mustMove && !hasMoved) {
+			w.Errorf("at %v, the calls return %s, and the file has moved: %t", step, results, hasMoved)
+		}
+	}
+	w.syncAfterLosses()
+}

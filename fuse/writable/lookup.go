@@ -23,6 +23,7 @@ const dirValidity = 5 * time.Second
 type confirmation struct {
 	generation uint64 // 0 if unknown
 	at         time.Time
+	hasMarker  bool
 }
 
 // A resolver turns names into nodes.
@@ -129,6 +130,7 @@ func (r resolver) queryOrigin(
 	if isNewFile && r.cfg.Bucket.IsObjectStore() && r.siblings.noteFound(key) {
 		r.siblings.load(ctx, r.origin, key)
 	}
+	now.hasMarker = e.marked
 	return &e, now, nil
 }
 
@@ -207,9 +209,39 @@ func (c *core) checkParent(ctx context.Context, key string) error {
 	}
 	if err == nil && known.isDir() && now.generation != 0 && c.findDirTime(ctx, dir, known, &e) == nil {
 		c.nodes.update(n, e.refresh) // the next lookup relies on the confirmation too
+		now.hasMarker = e.marked
 		c.nodes.confirm(n, now)
 	}
 	return err
+}
+
+// checkNotStranded returns errNoParent if another node has renamed the directory of a new file during its store, and
+// has missed the file. before is the directory's confirmation from before the store. checkNotStranded sends no request
+// unless the cluster has announced the removal of a directory since.
+func (c *core) checkNotStranded(ctx context.Context, key string, before confirmation) error {
+	if !before.hasMarker || c.cfg.writeBehind() != Immediate || c.cfg.Cluster.Generation(ctx) == before.generation {
+		return nil
+	}
+	dir, _ := path.Split(key)
+	marker, err := c.objects.findObject(ctx, dir)
+	if err != nil || marker.ETag != "" { // after an error, the file is stored all the same
+		return nil
+	}
+	if found, _ := c.objects.findObject(ctx, key); found.ETag == "" { // it has moved with the others
+		return nil
+	}
+	return fmt.Errorf("%q has stayed behind in a renamed directory: %w", key, errNoParent)
+}
+
+// confirmationOf returns the latest confirmation of the directory with the given key, if any.
+func (t *table) confirmationOf(key string) confirmation {
+	n := t.find(key)
+	if n == nil {
+		return confirmation{}
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return n.confirmed
 }
 
 func (t *table) confirm(n *node, c confirmation) {

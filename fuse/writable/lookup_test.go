@@ -129,7 +129,7 @@ func newResolver(t *testing.T, b *countingBucket, key, hints string) resolver {
 		c.cfg.Bucket.Name = ""
 	}
 	if has("confirmed") {
-		c.nodes.byID = map[uint64]*node{2: {confirmed: confirmation{1, time.Now()}}}
+		c.nodes.byID = map[uint64]*node{2: {confirmed: confirmation{generation: 1, at: time.Now()}}}
 	}
 	return r
 }

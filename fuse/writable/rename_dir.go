@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"syscall"
@@ -73,7 +74,25 @@ func (r renamer) renameDir(ctx context.Context, in *gofuse.RenameIn, dir *node, 
 		s.version = newName
 	})
 	moves, err := r.moveObjects(dir, to, e)
-	return r.finishRename(dir, to, moves, err)
+	if err := r.finishRename(dir, to, moves, err); err != nil {
+		return err
+	}
+	return r.checkNothingStayed(from)
+}
+
+// checkNothingStayed fails if another mount has stored a file in the directory from after the rename's last listing.
+// The removal has been announced, so the writer of any later file finds that out itself; see core.checkNotStranded.
+func (r renamer) checkNothingStayed(from string) error {
+	if !r.cfg.Bucket.IsObjectStore() || r.cfg.writeBehind() != Immediate {
+		return nil
+	}
+	page, _, err := r.cfg.Metadata.List(r.ctx, r.origin.query(), objstore.ListRequest{Prefix: from + "/"})
+	hasMarker := slices.ContainsFunc(page.Objects, func(o objstore.Info) bool { return o.Key == from+"/" })
+	i := slices.IndexFunc(page.Objects, func(o objstore.Info) bool { return !tree.IsInternal(o.Key[len(from):]) })
+	if err != nil || hasMarker || i < 0 { // with a marker, the directory is a new one
+		return err
+	}
+	return fmt.Errorf("%q was saved during the rename, and has kept its name: %w", page.Objects[i].Key, objstore.ErrInvalid)
 }
 
 // prepareMove checks, under the exclusion e, that the source still exists and that the target is empty.

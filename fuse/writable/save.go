@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path"
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
@@ -109,6 +110,12 @@ func (o objectWriter) write(ctx context.Context, content *staging.File, target o
 		if err := o.checkParent(ctx, target.Key); err != nil {
 			return objstore.Info{}, fmt.Errorf("directory of %q: %w", target.Key, err)
 		}
+		parent := o.nodes.confirmationOf(path.Dir(target.Key))
+		info, err := o.cfg.Backend.Store(ctx, content, target.Key, "")
+		if err == nil {
+			err = o.checkNotStranded(ctx, target.Key, parent)
+		}
+		return info, err
 	}
 	return o.cfg.Backend.Store(ctx, content, target.Key, target.ETag)
 }
@@ -182,7 +189,7 @@ func (o objectWriter) replace(
 	for losses := 0; ; losses++ {
 		start := time.Now()
 		info, err := store()
-		if rule == nil || !errors.Is(err, objstore.ErrChanged) {
+		if rule == nil || !errors.Is(err, objstore.ErrChanged) || errors.Is(err, errNoParent) {
 			return info, err
 		}
 		var pause time.Duration

@@ -236,7 +236,7 @@ func (r resolver) statAhead(
 	if e.Kind == 0 || (known.ID != 0 && !known.matches(e.Entry, &r.cfg)) { // the node may be the newer one
 		return nil, confirmation{}, ended
 	}
-	return &e, confirmation{generation: result.epoch.bucket, at: result.began}, ended
+	return &e, confirmation{generation: result.epoch.bucket, at: result.began, hasMarker: e.marked}, ended
 }
 
 func (c *core) epochOf(ctx context.Context, dir string) epoch {

@@ -17,6 +17,8 @@ import (
 const (
 	// maxMovedObjects bounds the memory and duration of MoveDir.
 	maxMovedObjects = 100_000
+	// maxMovePasses bounds how often MoveDir copies the files that have been added during its previous pass.
+	maxMovePasses = 3
 	// ParallelRequests limits the concurrent requests of one copy or rename. At a latency of 65 ms, it allows 2,000
 	// requests per second, which one S3 partition can serve.
 	ParallelRequests = 128
@@ -96,19 +98,16 @@ func (w *Writer) MoveDir(ctx context.Context, from, to string, guard objstore.Gu
 	if err := cmp.Or(hiding.Wait(), err); err != nil {
 		return nil, err
 	}
-	sources := slices.DeleteFunc(slices.Clone(listed), func(o Object) bool { return objstore.IsTransient(o.Key) })
 	rename := func(key string) string { return to + strings.TrimPrefix(key, from) }
-	moved := make([]objstore.Moved, len(sources))
-	stages := objstore.CopyOrder(infosOf(sources), orderedMarkers)
-	for _, stage := range stages {
-		err := ForEach(ctx, stage, func(ctx context.Context, i int) (err error) {
-			if err := guard(ctx); err != nil {
-				return err
-			}
-			moved[i].From = sources[i].Info
-			moved[i].To, err = w.copyOnce(ctx, sources[i], rename(sources[i].Key))
-			return err
-		})
+	move := dirMove{guard: guard, rename: rename, isCopied: make(map[string]bool)}
+	for pass := 0; pass < maxMovePasses && len(move.pending(listed)) > 0; pass++ { // other mounts may add files
+		if err := w.copyAll(ctx, &move, move.pending(listed)); err != nil {
+			return nil, err
+		}
+		listed, dirs, err = w.listExcept(ctx, from, move.isCopied)
+		if err == nil {
+			err = objstore.CheckArrived(infosOf(listed))
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -135,9 +134,9 @@ func (w *Writer) MoveDir(ctx context.Context, from, to string, guard objstore.Gu
 	if err != nil {
 		return nil, err
 	}
-	for _, stage := range slices.Backward(stages) {
+	for _, stage := range slices.Backward(move.stages) {
 		err := ForEach(ctx, stage, func(ctx context.Context, i int) error {
-			source := objstore.Target{Info: sources[i].Info}
+			source := objstore.Target{Info: move.moved[i].From}
 			return w.Delete(objstore.WithTarget(ctx, source), source.Key, source.ETag)
 		})
 		if err != nil {
@@ -152,7 +151,48 @@ func (w *Writer) MoveDir(ctx context.Context, from, to string, guard objstore.Gu
 			return nil, err
 		}
 	}
-	return moved, nil
+	return move.moved, nil
+}
+
+// A dirMove records the copies that one call of MoveDir has made.
+type dirMove struct {
+	guard    objstore.Guard
+	rename   func(key string) string
+	moved    []objstore.Moved
+	stages   [][]int         // indexes of moved, in the order of the copies
+	isCopied map[string]bool // by the key of the source
+}
+
+// pending returns the files among listed that have no copy yet.
+func (m *dirMove) pending(listed []Object) []Object {
+	isDone := func(o Object) bool { return objstore.IsTransient(o.Key) || m.isCopied[o.Key] }
+	return slices.DeleteFunc(slices.Clone(listed), isDone)
+}
+
+// copyAll copies sources in [objstore.CopyOrder].
+func (w *Writer) copyAll(ctx context.Context, m *dirMove, sources []Object) error {
+	first := len(m.moved)
+	for _, source := range sources {
+		m.moved = append(m.moved, objstore.Moved{From: source.Info})
+		m.isCopied[source.Key] = true
+	}
+	for _, stage := range objstore.CopyOrder(infosOf(sources), orderedMarkers) {
+		err := ForEach(ctx, stage, func(ctx context.Context, i int) (err error) {
+			if err := m.guard(ctx); err != nil {
+				return err
+			}
+			m.moved[first+i].To, err = w.copyOnce(ctx, sources[i], m.rename(sources[i].Key))
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		for i := range stage {
+			stage[i] += first
+		}
+		m.stages = append(m.stages, stage)
+	}
+	return nil
 }
 
 // ListTree implements [objstore.TreeLister.ListTree].
@@ -202,6 +242,13 @@ func byDepth(dirs []string) (levels [][]string) {
 
 // list returns the objects under dir, oldest first, and the sorted directory markers.
 func (w *Writer) list(ctx context.Context, dir string) (sources []Object, dirs []string, err error) {
+	return w.listExcept(ctx, dir, nil)
+}
+
+// listExcept is like list, but omits the keys in skip.
+func (w *Writer) listExcept(
+	ctx context.Context, dir string, skip map[string]bool,
+) (sources []Object, dirs []string, err error) {
 	dirs = []string{dir}
 	for page, err := range objstore.Pages(ctx, w.bucket.List, objstore.ListRequest{Prefix: dir}) {
 		if err != nil {
@@ -209,7 +256,7 @@ func (w *Writer) list(ctx context.Context, dir string) (sources []Object, dirs [
 		}
 		for _, info := range page.Objects {
 			switch {
-			case info.Key == dir || !strings.HasPrefix(info.Key, dir):
+			case info.Key == dir || skip[info.Key] || !strings.HasPrefix(info.Key, dir):
 			case slices.Contains(strings.Split(info.Key, "/"), ".."): // a proxy could resolve it
 				return nil, nil, fmt.Errorf("%w: move %q: key %q is not a valid path",
 					objstore.ErrInvalid, dir, info.Key)
