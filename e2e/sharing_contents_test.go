@@ -2,8 +2,14 @@ package e2e_test
 
 import (
 	"fmt"
+	"net/http"
 	"os"
+	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/shardwell/shardwell/e2e/origin"
 )
 
 // Programs set a file's time before or after they close it, and some rename it then.
@@ -53,4 +59,33 @@ func testFollowerLearnsOfGrowth(w writeTest) {
 	follower.do(`import signal, time; signal.alarm(30); log = open("log", "rb", 0); assert log.read() == b"1\n"`)
 	w.ok(w.shell("echo 2 >>log"))
 	follower.expect("ESTALE", `while not log.read(1): time.sleep(0.05)`)
+}
+
+// GCS and R2 take one change a second for a name, and answer the others with status 429.
+func testRateLimitedSaves(w writeTest) {
+	var files []*os.File
+	for i := range 5 {
+		mount := mountOn(w.T, w.c.Nodes[i%len(w.c.Nodes)], bucketURI+w.prefix, w.flags...)
+		files = append(files, w.create(mount+"/config.json", fmt.Sprint(i)))
+	}
+	var mu sync.Mutex
+	var changedAt time.Time
+	w.c.Origin.SetFault(func(r origin.Request) *origin.Fault {
+		if r.Method != http.MethodPut || r.Key != w.prefix+"config.json" {
+			return nil
+		}
+		mu.Lock()
+		defer mu.Unlock()
+		if time.Since(changedAt) >= time.Second {
+			changedAt = time.Now()
+			return nil
+		}
+		return &origin.Fault{Status: http.StatusTooManyRequests}
+	})
+	var closes errgroup.Group
+	for _, f := range files {
+		closes.Go(f.Close)
+	}
+	w.ok(closes.Wait())
+	w.want("config.json", "4")
 }

@@ -47,6 +47,7 @@ func TestSharedWrites(t *testing.T) {
 	t.Run("complete", func(t *testing.T) { testKilledWriterHadFinished(newWriteTest(t, c)) })
 	t.Run("follower", func(t *testing.T) { testFollowerLearnsOfGrowth(newWriteTest(t, c)) })
 	t.Run("save-in-rename", func(t *testing.T) { testSaveDuringRename(newWriteTest(t, c)) })
+	t.Run("rate-limit", func(t *testing.T) { testRateLimitedSaves(newWriteTest(t, c)) })
 	t.Run("exit", func(t *testing.T) { testExitWaitsForStore(newWriteTest(t, c)) })
 	t.Run("restart", func(t *testing.T) { testLocksSurviveRestart(newWriteTest(t, c)) })
 	t.Run("interrupted-lock", func(t *testing.T) { testInterruptedLockShowsCurrentContent(newWriteTest(t, c)) })

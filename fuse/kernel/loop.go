@@ -286,7 +286,8 @@ const (
 // admitLockWait reports whether another SETLKW may wait. It leaves as much memory free as those requests use.
 func (c *Conn) admitLockWait() bool {
 	memory := c.cfg.LockWaits
-	fits := c.lockWaits.Add(1) <= maxLockWaits && memory.Fits(memory.Used()+lockWaitBytes) && memory.Charge(lockWaitBytes)
+	waits := c.lockWaits.Add(1)
+	fits := waits <= maxLockWaits && memory.Fits(memory.Used()+lockWaitBytes) && memory.Charge(lockWaitBytes)
 	if !fits {
 		c.lockWaits.Add(-1)
 	}

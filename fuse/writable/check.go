@@ -62,7 +62,7 @@ func (o origin) checkArrived(ctx context.Context) error {
 			return err
 		}
 		if arrival.IsHidden {
-			return fmt.Errorf("%w: %w: wait for it, or if its node is lost, mount the parent and make the directory there",
+			return fmt.Errorf("%w: %w: wait, or if its node is lost, make the directory in a mount of its parent",
 				objstore.ErrInvalid, &objstore.ArrivingError{Dir: dir})
 		}
 	}

@@ -113,7 +113,7 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 	}
 	var checking errgroup.Group
 	if old.version != "" && !kernel.IsResent(h) {
-		checking.Go(func() error { return r.checkUnlocked(ctx, lockName(old)) })
+		checking.Go(func() error { return r.checkFileUnlocked(ctx, old) })
 	}
 	e, current, err := r.takeFile(ctx, h, src)
 	defer e.end()
@@ -160,6 +160,16 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 		file{src, r.core}.setStored(info, target)
 	}
 	return err
+}
+
+// checkFileUnlocked is checkUnlocked for one file, which seldom has a lease.
+func (r renamer) checkFileUnlocked(ctx context.Context, s state) error {
+	if r.cfg.Bucket.IsObjectStore() {
+		if found, err := r.objects.findObject(ctx, lockName(s)); err == nil && found.ETag == "" {
+			return nil
+		}
+	}
+	return r.checkUnlocked(ctx, lockName(s))
 }
 
 // transit reports whether a file is stored under its old name and then copied at the origin. That saves sending a large

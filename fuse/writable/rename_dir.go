@@ -92,7 +92,8 @@ func (r renamer) checkNothingStayed(from string) error {
 	if err != nil || hasMarker || i < 0 { // with a marker, the directory is a new one
 		return err
 	}
-	return fmt.Errorf("%q was saved during the rename, and has kept its name: %w", page.Objects[i].Key, objstore.ErrInvalid)
+	return fmt.Errorf("%q was saved during the rename, and has kept its name: %w",
+		page.Objects[i].Key, objstore.ErrInvalid)
 }
 
 // prepareMove checks, under the exclusion e, that the source still exists and that the target is empty.

@@ -76,6 +76,9 @@ func (c closing) rule(ctx context.Context, r *replacement) replaceRule {
 			c.node.isSuperseded = true
 			return false
 		}
+		if opened.IsZero() && !c.isPrompt(took) { // only the times of the opens tell a rival from a successor
+			return false
+		}
 		isRace := c.age() <= maxRaceAge && c.fs.nodes.state(c.node).Size > 0
 		if isRace {
 			r.tryCopy(ctx, current)
@@ -97,14 +100,18 @@ func (c closing) mayReplace(took time.Duration) bool {
 	if s.Log || s.Torn || c.age() > maxReplaceAge+maxStoreTime(s.Size) {
 		return false
 	}
-	if took <= maxPromptRetry {
-		return true
-	}
 	_, failure := c.fs.closeStatus(c.node)
-	if objstore.IsSlowdown(failure) {
-		return time.Since(c.started) <= maxSlowedStore
+	return c.isPrompt(took) || (objstore.IsSlowdown(failure) && time.Since(c.started) <= maxSlowedStore)
+}
+
+// isPrompt reports whether the close has not had to wait for the origin.
+func (c closing) isPrompt(took time.Duration) bool {
+	_, failure := c.fs.closeStatus(c.node)
+	allowed := maxPromptRetry
+	if failure == nil {
+		allowed = maxPromptStore + maxStoreTime(c.fs.nodes.state(c.node).Size)
 	}
-	return failure == nil && took <= maxPromptStore+maxStoreTime(s.Size)
+	return c.cause == nil && took <= allowed
 }
 
 func (o objectWriter) openedAt(ctx context.Context, key string) (opened time.Time, err error) {

@@ -74,7 +74,8 @@ func (f file) copyWithTime(ctx context.Context) error {
 		return errors.ErrUnsupported
 	}
 	defer f.fs.announce(s.key)
-	info, err := publisher.Copy(objstore.WithSaved(ctx, objstore.Saved{FileTime: s.chosenTime()}), s.info(), s.key, s.version)
+	withTime := objstore.WithSaved(ctx, objstore.Saved{FileTime: s.chosenTime()})
+	info, err := publisher.Copy(withTime, s.info(), s.key, s.version)
 	if err != nil || info.ETag == s.version {
 		return err
 	}

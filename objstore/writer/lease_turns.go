@@ -54,7 +54,7 @@ func (w *Writer) checkAlone(ctx context.Context, prefix, own string) error {
 	}
 	i := slices.IndexFunc(flags, func(flag objstore.Info) bool { return flag.Key == own })
 	if i < 0 {
-		return fmt.Errorf("%w: the origin neither enforces conditions nor lists new objects at once", objstore.ErrInvalid)
+		return fmt.Errorf("%w: the origin has neither conditions nor current listings", objstore.ErrInvalid)
 	}
 	for _, flag := range flags {
 		switch {
