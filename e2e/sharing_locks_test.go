@@ -262,7 +262,7 @@ func testKilledReaderLosesItsLock(w writeTest) {
 	reader.do(fmt.Sprintf(`subprocess.Popen(["cat", "/proc/%d/fd/%d"], pass_fds=[f.fileno()])`, os.Getpid(), gate.Fd()))
 	remote.expect("EAGAIN", `lockf(open("f", "r+"), LOCK_EX|LOCK_NB)`)
 	reader.kill()
-	local.do(`with open("f", "r+") as f: lockf(f, LOCK_EX|LOCK_NB)`)
+	local.do(`import signal; signal.alarm(20); f = open("f", "r+"); lockf(f, LOCK_EX); f.close()`)
 	remote.do(`with open("f", "r+") as f: lockf(f, LOCK_EX|LOCK_NB)`)
 }
 

@@ -48,7 +48,7 @@ func (f *writableFS) Open(cancel <-chan struct{}, in *gofuse.OpenIn, out *gofuse
 	}
 	if h := f.handles.openedBy(&in.InHeader); h != nil {
 		h.setReply(out)
-		out.OpenFlags &^= gofuse.FOPEN_KEEP_CACHE | gofuse.FOPEN_NOFLUSH
+		out.OpenFlags &^= gofuse.FOPEN_KEEP_CACHE
 		return gofuse.OK
 	}
 	if status := f.FS.Open(cancel, in, out); !status.Ok() {
@@ -79,7 +79,6 @@ func (f *writableFS) Open(cancel <-chan struct{}, in *gofuse.OpenIn, out *gofuse
 	if isStored {
 		f.observeOpen(h, out)
 	}
-	out.OpenFlags &^= gofuse.FOPEN_NOFLUSH // only a FLUSH releases the fcntl locks of a process
 	return gofuse.OK
 }
 

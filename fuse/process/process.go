@@ -178,6 +178,12 @@ func IsStatting(thread uint32) bool {
 
 // systemCall returns the number of the call in which a thread waits, and whether that is known.
 func systemCall(thread uint32) (int, bool) {
+	number, err := strconv.Atoi(systemCallFields(thread)[0])
+	return number, err == nil
+}
+
+// systemCallFields returns the number and the arguments of that call as text, or one invalid number.
+func systemCallFields(thread uint32) []string {
 	const (
 		// A thread that has just sent its request may not be asleep yet.
 		attempts = 20
@@ -185,12 +191,11 @@ func systemCall(thread uint32) (int, bool) {
 	)
 	for range attempts {
 		data, _ := Read(thread, "syscall") // an error gives no number
-		text, _, _ := strings.Cut(strings.TrimSpace(data), " ")
-		if text != "running" {
-			number, err := strconv.Atoi(text)
-			return number, err == nil
+		fields := strings.Split(strings.TrimSpace(data), " ")
+		if fields[0] != "running" {
+			return fields
 		}
 		time.Sleep(pause)
 	}
-	return 0, false
+	return []string{""}
 }

@@ -171,6 +171,7 @@ func (f files) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) g
 			func(file file) error { return file.openWrite(&in.InHeader, in.Flags, truncate, out) })
 	}
 	out.Fh = f.cfg.State.NextHandle() << 1
+	out.OpenFlags = gofuse.FOPEN_NOFLUSH
 	if !s.Written && !s.CaughtUp {
 		out.OpenFlags |= gofuse.FOPEN_KEEP_CACHE
 	}
@@ -306,7 +307,7 @@ func (f files) Flush(_ <-chan struct{}, in *gofuse.FlushIn) gofuse.Status {
 		return stale
 	}
 	if in.Fh&writeHandle == 0 {
-		_ = locker(f).unlockOnClose(in, n) // a reader has nothing to lose, and a writer's own close reports it
+		_ = locker(f).unlockOnClose(in, n) // only a kernel that ignores FOPEN_NOFLUSH gets here
 		return gofuse.OK
 	}
 	started := time.Now()

@@ -58,6 +58,9 @@ func (l locker) setLock(in *gofuse.LkIn, waits bool) gofuse.Status {
 		return l.storeStatus(err, "unlock", l.nodes.state(n).key)
 	}
 	err := l.lock(&in.InHeader, n, want, waits)
+	if err == nil && !want.IsFlock && in.Fh&writeHandle == 0 {
+		l.unlockAtExit(in.Pid, lockOwner{n, want.Owner, want.Process})
+	}
 	if isLeaseRefused(err) {
 		l.cfg.Logger.Warn("cannot store a lock", "key", l.nodes.state(n).key, "error", err)
 		err = syscall.ENOLCK
@@ -287,6 +290,49 @@ func (l locker) unlockOnClose(in *gofuse.FlushIn, n *node) error {
 		return l.unlock(&in.InHeader, n, release)
 	}
 	return l.change(n, release)
+}
+
+// A lockOwner identifies the fcntl locks of one process on one file.
+type lockOwner struct {
+	node    *node
+	owner   uint64 // the kernel soon gives it to another process
+	process uint32
+}
+
+// unlockAtExit releases the fcntl locks of a thread's process when that ends. The close of a read-only descriptor sends
+// no FLUSH, which would block during a restart of the daemon, and a child can keep the handle from being released.
+func (l locker) unlockAtExit(thread uint32, key lockOwner) {
+	if _, isWatched := l.exitWatches.Load(key); isWatched || !process.IsLockingAsProcess(thread) {
+		return
+	}
+	exit, err := process.WatchExit(thread)
+	if err != nil { // the locks then end with the handle
+		return
+	}
+	l.exitWatches.Store(key, nil)
+	isOwn := func(own lock) bool { return !own.IsFlock && own.Owner == key.owner && own.Process == key.process }
+	release := func(locks []lock) []lock { return slices.DeleteFunc(locks, isOwn) }
+	isHeld := func() bool {
+		held, _, _ := l.locks.of(key.node)
+		return slices.ContainsFunc(held, isOwn)
+	}
+	l.cfg.Descriptors.Force(1)
+	l.background.Go(func() {
+		defer l.cfg.Descriptors.Release(1)
+		defer exit.Close()
+		for backoff.Sleep(l.ctx, releaseGrace/3) == nil {
+			if exit.HasHappened() {
+				_ = l.change(key.node, release) // no caller sees it
+			}
+			l.exitWatches.Delete(key) // first, so that a lock that comes after the check starts a new watch
+			if !isHeld() {
+				return
+			}
+			if _, isWatched := l.exitWatches.LoadOrStore(key, nil); isWatched {
+				return
+			}
+		}
+	})
 }
 
 // unlockHandle releases the locks that were taken through a handle that no process holds any more. It first waits for
