@@ -2,12 +2,15 @@ package e2e_test
 
 import (
 	"fmt"
+	"os"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/minio/minio-go/v7"
 
 	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/origin"
@@ -113,6 +116,10 @@ func TestLostNode(t *testing.T) {
 	w := newWriteTest(t, start(t, cluster.Options{Nodes: 2}))
 	a, b := w.console(w.a), w.console(w.b)
 	a.do(`lock = open("lock", "w"); flock(lock, LOCK_EX); data = open("data", "wb", 0); data.write(b"late")`)
+	w.put("big/model", randomText(65<<20))
+	a.do(`deleted = open("big/model"); os.unlink("big/model")`)
+	late := w.console(w.a)
+	late.do(`lock = open("lock2", "w"); flock(lock, LOCK_EX)`)
 	w.saveMany("tmp", 4)
 	reached := make(chan struct{})
 	signal := sync.OnceFunc(func() { close(reached) })
@@ -138,7 +145,21 @@ func TestLostNode(t *testing.T) {
 		t.Errorf("the lock was free after %v", took)
 	}
 	b.do(`os.mkdir("other"); open("other/new", "w").close(); os.rename("other", "final")`)
+	eventually(t, time.Minute, "the copy of the deleted file is gone", func() (bool, string) {
+		b.do(`os.listdir("big")`)
+		for o := range w.s3.ListObjects(t.Context(), bucket, minio.ListObjectsOptions{Prefix: w.prefix + "big/"}) {
+			if o.Size > 1<<20 {
+				return false, o.Key
+			}
+		}
+		return true, ""
+	})
+	b.do(`lock2 = open("lock2", "a"); flock(lock2, LOCK_EX); f = open("state", "w"); f.write("successor"); f.close()`)
 	w.ok(node.Signal(syscall.SIGCONT))
+	late.expect("ESTALE", `os.truncate("state", 0)`)
+	late.expect("", `os.write(os.open("state", os.O_WRONLY | os.O_TRUNC), b"late"); os._exit(0)`)
+	_ = late.cmd.Wait() // its status does not show the failed close
+	w.want("state", "successor")
 	a.expect("ESTALE", `data.close()`)
 	a.expect("ESTALE", `flock(lock, LOCK_UN)`)
 	if got := mover.result(); got == "ok" {
@@ -182,6 +203,21 @@ func testSharedDatabase(w writeTest) {
 	creator.do(insert)
 	remote.do(fmt.Sprintf(count, 3))
 	local.do(fmt.Sprintf(count, 3))
+
+	// Queries in a row share one lease, which keeps nobody out.
+	creator.do(`os.mkdir("d"); db = sqlite3.connect("d/db"); db.execute("create table t (v)"); db.close()`)
+	local.do(`db = sqlite3.connect("d/db", timeout=0)`)
+	w.c.Origin.Reset()
+	local.do(`for _ in range(100): ` + fmt.Sprintf(count, 0))
+	isPut := func(r origin.Request) bool { return r.Method == "PUT" && strings.HasPrefix(r.Key, w.prefix) }
+	puts := w.c.Origin.Requests().Where(isPut)
+	w.Logf("100 queries have sent %d PUTs", len(puts))
+	if len(puts) > 60 { // each stall of a busy machine costs six
+		w.Errorf("100 queries have sent %v", puts)
+	}
+	creator.do(`db = sqlite3.connect("d/db", timeout=0); ` + insert + `; db.close()`)
+	local.do(`for _ in range(10): ` + fmt.Sprintf(count, 1))
+	creator.do(`os.rename("d", "e"); db = sqlite3.connect("e/db", timeout=0); ` + insert)
 }
 
 // Another node removes or renames directories in which trainers hold locks and temporary files.
@@ -212,4 +248,59 @@ func TestSavesOutlastTheDirectoryOfALock(t *testing.T) {
 	for i := range cases {
 		w.want(fmt.Sprint("cache", i, ".pt"), "saved")
 	}
+}
+
+// A child that outlives its parent keeps the descriptor, but not the parent's fcntl lock.
+func testKilledReaderLosesItsLock(w writeTest) {
+	w.save(w.a+"f", "data")
+	reader, local, remote := w.console(w.a), w.console(w.a), w.console(w.b)
+	reader.do(`import subprocess; f = open("f"); lockf(f, LOCK_SH)`)
+	gate, open, err := os.Pipe()
+	w.ok(err)
+	defer gate.Close()
+	defer open.Close() // ends the child
+	reader.do(fmt.Sprintf(`subprocess.Popen(["cat", "/proc/%d/fd/%d"], pass_fds=[f.fileno()])`, os.Getpid(), gate.Fd()))
+	remote.expect("EAGAIN", `lockf(open("f", "r+"), LOCK_EX|LOCK_NB)`)
+	reader.kill()
+	local.do(`import signal; signal.alarm(20); f = open("f", "r+"); lockf(f, LOCK_EX); f.close()`)
+	remote.do(`with open("f", "r+") as f: lockf(f, LOCK_EX|LOCK_NB)`)
+}
+
+// A debugger must be able to stop a process that waits for a lock, which then waits on.
+func testDebuggerStopsLockWait(w writeTest) {
+	holder, waiter, debugger := w.console(w.a), w.console(w.a), w.console(w.a)
+	holder.do(`f = open("f", "w"); flock(f, LOCK_EX)`)
+	waiter.do(`f = open("f", "a")`)
+	waiter.send(`flock(f, LOCK_EX)`)
+	debugger.do(fmt.Sprintf(`import ctypes, signal, time; pid = %d; signal.alarm(20)`, waiter.cmd.Process.Pid))
+	debugger.do(`while open(f"/proc/{pid}/wchan").read() != "request_wait_answer": time.sleep(0.01)`)
+	debugger.do(`SEIZE, INTERRUPT, DETACH = 0x4206, 0x4207, 17; ptrace = ctypes.CDLL(None).ptrace`)
+	debugger.do(`assert ptrace(SEIZE, pid, 0, 0) == ptrace(INTERRUPT, pid, 0, 0) == 0; os.waitpid(pid, 0)`)
+	debugger.do(`assert ptrace(DETACH, pid, 0, 0) == 0`)
+	holder.do(`f.close()`)
+	if got := waiter.result(); got != "ok" {
+		w.Errorf("the waiting lock returns %s", got)
+	}
+}
+
+func TestManyThreadsWaitForOneLock(t *testing.T) {
+	w := newWriteTest(t, start(t, cluster.Options{Nodes: 1, Flags: []string{"--memory", "128MiB"}}))
+	c := w.console(w.a)
+	c.do(`import signal, threading, time; signal.alarm(90); open("f", "w").close(); f = open("f"); flock(f, LOCK_EX)`)
+	c.do(`files = [open("f") for _ in range(1000)]; got = []`)
+	c.do(`threads = [threading.Thread(target=lambda g=g: got.append(flock(g, LOCK_SH))) for g in files]`)
+	c.do(`[t.start() for t in threads]; time.sleep(1); open("other", "w").close(); assert not got`)
+	c.do(`flock(f, LOCK_UN); [t.join() for t in threads]; assert len(got) == 1000, len(got)`)
+}
+
+func testLockedFileKeepsItsPlace(w writeTest) {
+	a, b := w.console(w.a), w.console(w.b)
+	a.do(`os.mkdir("locks"); new = open("locks/x", "w"); flock(new, LOCK_EX)`)
+	b.expect("ENOTEMPTY", `os.rmdir("locks")`)
+	b.do(`os.mkdir("other")`)
+	b.expect("ENOTEMPTY", `os.rename("other", "locks")`)
+	a.do(`os.fsync(new.fileno())`)
+	b.expect("EBUSY", `os.rename("locks/x", "moved")`)
+	a.do(`flock(new, LOCK_SH)`)
+	b.do(`os.rename("locks/x", "moved"); os.rmdir("locks")`)
 }

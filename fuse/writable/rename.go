@@ -8,6 +8,7 @@ import (
 	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sync/semaphore"
 	"golang.org/x/sys/unix"
 
@@ -110,11 +111,15 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 	if err != nil {
 		return err
 	}
+	var checking errgroup.Group
+	if old.version != "" && !kernel.IsResent(h) {
+		checking.Go(func() error { return r.checkFileUnlocked(ctx, old) })
+	}
 	e, current, err := r.takeFile(ctx, h, src)
-	if err != nil {
+	defer e.end()
+	if err := cmp.Or(err, checking.Wait()); err != nil {
 		return err
 	}
-	defer e.end()
 	ctx = objstore.WithTarget(ctx, current)
 	mayBeUploaded := r.cfg.writeBehind() != Immediate // which changes its tag
 	isOutdated := !mayBeUploaded && !r.cfg.sameVersion(current.ETag, old.version)
@@ -155,6 +160,16 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 		file{src, r.core}.setStored(info, target)
 	}
 	return err
+}
+
+// checkFileUnlocked is checkUnlocked for one file, which seldom has a lease.
+func (r renamer) checkFileUnlocked(ctx context.Context, s state) error {
+	if r.cfg.Bucket.IsObjectStore() {
+		if found, err := r.objects.findObject(ctx, lockName(s)); err == nil && found.ETag == "" {
+			return nil
+		}
+	}
+	return r.checkUnlocked(ctx, lockName(s))
 }
 
 // transit reports whether a file is stored under its old name and then copied at the origin. That saves sending a large
@@ -228,6 +243,7 @@ func (r renamer) resend(
 	ctx context.Context, h *gofuse.InHeader, content *staging.File, source, target objstore.Info,
 ) (info objstore.Info, err error) {
 	err = r.objects.removeFrom(ctx, h.NodeId, func(w objstore.Namespace) error {
+		content.Saved.FileTime = r.nodes.state(r.nodes.find(source.Key)).chosenTime()
 		info, err = r.cfg.Backend.Store(ctx, content, target.Key, target.ETag)
 		if err != nil {
 			return err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path"
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
@@ -28,12 +29,18 @@ type save struct {
 // save stores content, and returns the new version. It leaves the version that it has replaced in v.target. Closes,
 // renames and the timer all store files through it.
 func (o objectWriter) save(ctx context.Context, v *save) (objstore.Info, error) {
+	if v.of.lostLease != nil {
+		return objstore.Info{}, v.of.lostLease
+	}
 	if err := o.prepareStore(ctx, v.node, v.content, v.of); err != nil {
 		return objstore.Info{}, err
 	}
 	defer o.announce(v.target.Key)
 	v.content.Saved.Mode = v.of.chosenMode()
+	v.content.Saved.FileTime = v.of.chosenTime()
 	isRename := v.target.Key != v.of.key
+	isInherited := v.node.inherited && v.of.Appended // its staging file has lost the flag
+	v.content.KeepsKey = (v.content.KeepsKey || isInherited) && !isRename
 	if v.of.Joinable && !isRename {
 		return o.saveAppends(ctx, v)
 	}
@@ -66,6 +73,7 @@ func (o objectWriter) recordStore(n *node, changes uint64, info, replaced objsto
 		s.Torn = s.Torn && s.Dirty
 		s.Appended = s.rewrittenAt <= changes
 		s.copiedVersion = ""
+		s.gapless = 0
 		s.Storing = false
 		s.StoredAt = time.Now().UnixNano()
 		if s.Awaited <= changes {
@@ -102,6 +110,12 @@ func (o objectWriter) write(ctx context.Context, content *staging.File, target o
 		if err := o.checkParent(ctx, target.Key); err != nil {
 			return objstore.Info{}, fmt.Errorf("directory of %q: %w", target.Key, err)
 		}
+		parent := o.nodes.confirmationOf(path.Dir(target.Key))
+		info, err := o.cfg.Backend.Store(ctx, content, target.Key, "")
+		if err == nil {
+			err = o.checkNotStranded(ctx, target.Key, parent)
+		}
+		return info, err
 	}
 	return o.cfg.Backend.Store(ctx, content, target.Key, target.ETag)
 }
@@ -175,7 +189,7 @@ func (o objectWriter) replace(
 	for losses := 0; ; losses++ {
 		start := time.Now()
 		info, err := store()
-		if rule == nil || !errors.Is(err, objstore.ErrChanged) {
+		if rule == nil || !errors.Is(err, objstore.ErrChanged) || errors.Is(err, errNoParent) {
 			return info, err
 		}
 		var pause time.Duration
