@@ -72,6 +72,7 @@ func (s *Session) openWritable() (err error) {
 			HoldsKilled:   f.HoldsKilled,
 			NoPassthrough: c.NoPassthrough,
 			Requests:      s.requests,
+			LockWaits:     s.accounts.Account(budget.Memory),
 			Lookups:       s.lookupQueue(f.IsLocal),
 			Readers:       s.accounts.Deferrable(budget.Memory),
 		})
