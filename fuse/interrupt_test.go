@@ -35,6 +35,8 @@ func caller(mode, path string) {
 		err = callInStorm(path)
 	case "direct":
 		err = readOnce(path, unix.O_DIRECT)
+	case "aio":
+		err = readAsync(path)
 	case "buffered":
 		err = readOnce(path, 0)
 	case "stat":

@@ -37,7 +37,6 @@ func newProtocol(fs gofuse.RawFileSystem, noPassthrough, writable bool, log *slo
 		ExplicitDataCacheControl: true, // the content of an inode never changes
 		IDMappedMount:            true,
 		Logger:                   slog.NewLogLogger(log.Handler(), slog.LevelDebug),
-		// CAP_ASYNC_DIO is omitted because it makes direct reads uninterruptible; see docs/design/mounts.md.
 		ExtraCapabilities: gofuse.CAP_READDIRPLUS_AUTO | gofuse.CAP_HAS_EXPIRE_ONLY |
 			gofuse.CAP_DIRECT_IO_ALLOW_MMAP,
 		PanicHandler: func(p any) gofuse.Status {
@@ -52,6 +51,8 @@ func newProtocol(fs gofuse.RawFileSystem, noPassthrough, writable bool, log *slo
 		o.MaxWrite = largeWriteBytes
 		o.ExtraCapabilities |= gofuse.CAP_ATOMIC_O_TRUNC // a separate truncation would be stored at once
 		o.DisabledCapabilities |= gofuse.CAP_READDIRPLUS | gofuse.CAP_READDIRPLUS_AUTO | gofuse.CAP_DIRECT_IO_ALLOW_MMAP
+	} else {
+		o.ExtraCapabilities |= gofuse.CAP_ASYNC_DIO // see "Direct I/O" in docs/design/mounts.md
 	}
 	return gofuse.NewProtocolServer(fs, o)
 }

@@ -161,6 +161,9 @@ type watcher struct {
 // the kernel retry with an interruptible single-page read. A caller blocked in a page fault would
 // get SIGBUS, so its read continues. Slow readahead for an exited caller is canceled because it
 // keeps the file open.
+//
+// Nor does the kernel send one for an O_DIRECT read. A process cannot finish exiting until those that it has submitted
+// with libaio are answered.
 func (w *watcher) interrupted(r *request, now time.Time) bool {
 	h := &r.header
 	pending := signals(0)
@@ -176,7 +179,7 @@ func (w *watcher) interrupted(r *request, now time.Time) bool {
 		return now.Sub(time.Unix(0, reported)) >= signalGrace
 	case h.Opcode == opSetlkw && now.Sub(r.start) >= signalGrace:
 		return true // a debugger stops a thread without a signal, and the kernel restarts this call
-	case pending&killSignal != 0:
+	case pending&killSignal != 0, h.Opcode == opRead && reported == 0 && w.isExiting(h.Pid):
 		return true
 	}
 	pending &^= routineSignals
@@ -198,6 +201,20 @@ func (w *watcher) interrupted(r *request, now time.Time) bool {
 
 // exited reports whether a thread no longer exists. ID 0 denotes another PID namespace.
 func exited(tid uint32) bool { return tid != 0 && unix.Kill(int(tid), 0) == unix.ESRCH }
+
+// isExiting reports whether a thread has begun to exit.
+func (w *watcher) isExiting(tid uint32) bool {
+	const flagsField, exiting = 6, 0x4 // counted from the end of the name; PF_EXITING
+	if !w.read(tid, "stat") {
+		return false
+	}
+	fields := bytes.Fields(w.buf[bytes.LastIndexByte(w.buf, ')')+1:])
+	if len(fields) <= flagsField {
+		return false
+	}
+	flags, _ := strconv.ParseUint(string(fields[flagsField]), 10, 32) // the field is a number
+	return flags&exiting != 0
+}
 
 // pending returns a thread's pending, unblocked signals, or false if the thread is not visible.
 func (w *watcher) pending(tid uint32) (signals, bool) {
