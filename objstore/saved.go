@@ -13,6 +13,9 @@ type Saved struct {
 	Opened time.Time
 	// Mode is the file's type and the permissions that the program has chosen, or 0.
 	Mode uint32
+	// Chosen holds the owner, group and exact mode of a new file, as far as they are set. Its lists are empty. A file
+	// that replaces another keeps the permissions of that one instead.
+	Chosen PermissionChange
 	// FileTime is the [Info.FileTime] of a file that has been renamed before its upload, or 0.
 	FileTime int64
 }

@@ -4,7 +4,8 @@
 // A key is a path below the root, without empty, "." or ".." elements. Symbolic links are followed only within the
 // root. Listings report links that leave it in [objstore.Page.Skipped], and omit special files, which have no content.
 // A link that is created through a mount is stored as a regular file with the sticky bit, and this package never
-// follows it. A dangling link appears as such a stored link.
+// follows it. A dangling link appears as such a stored link. An [Inspector] tells mounts about the other real links, and
+// about permissions.
 //
 // The size, modification time and inode number of a file are checked before and after each read.
 //
@@ -149,7 +150,7 @@ func (s *Store) Head(ctx context.Context, key string) (objstore.Info, error) {
 	}
 	info, err := s.stat(key)
 	if classOf(err) == objstore.ErrNotExist {
-		if link, ok := s.danglingLink(key); ok {
+		if link, ok := s.realLink(key); ok {
 			return link, nil
 		}
 	}
@@ -175,7 +176,7 @@ func (s *Store) Get(ctx context.Context, key, etag string, off, n int64) (io.Rea
 	}
 	f, err := s.open(key, 0)
 	if classOf(err) == objstore.ErrNotExist {
-		return s.getDanglingLink(ctx, key, etag, off, n)
+		return s.getLink(ctx, key, etag, off, n)
 	}
 	if err != nil {
 		return nil, fail(objstore.OpGet, key, err)
@@ -183,6 +184,11 @@ func (s *Store) Get(ctx context.Context, key, etag string, off, n int64) (io.Rea
 	b := &body{ctx: ctx, file: f, key: key, etag: etag, off: off, left: n}
 	if err := cmp.Or(awaitNextTick(ctx, f), b.check()); err != nil {
 		_ = f.Close() // read-only
+		if errors.Is(err, objstore.ErrChanged) {
+			if link, err := s.getLink(ctx, key, etag, off, n); err == nil {
+				return link, nil
+			}
+		}
 		return nil, fail(objstore.OpGet, key, err)
 	}
 	return b, nil
@@ -196,15 +202,21 @@ func awaitNextTick(ctx context.Context, f *os.File) error {
 		return err
 	}
 	for _, changed := range []time.Time{info.ModTime(), changeTime(info)} {
-		tick := 10 * time.Millisecond
-		if changed.Nanosecond() == 0 {
-			tick += time.Second
-		}
+		tick := tickOf(changed)
 		if age := time.Since(changed); age.Abs() < tick {
 			return backoff.Sleep(ctx, tick-age)
 		}
 	}
 	return nil
+}
+
+// tickOf returns for how long further changes can get the file time t.
+func tickOf(t time.Time) time.Duration {
+	const tick = 10 * time.Millisecond
+	if t.Nanosecond() == 0 {
+		return tick + time.Second
+	}
+	return tick
 }
 
 // A body reads a range of one file version.

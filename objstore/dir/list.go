@@ -139,7 +139,7 @@ func (w *walk) entry(here *os.Root, dir, base string, above []fileID) error {
 	if err == nil && info.Mode()&fs.ModeSymlink != 0 {
 		info, err = w.store.stat(name)
 		if classOf(err) == objstore.ErrNotExist {
-			if link, ok := w.store.danglingLink(name); ok {
+			if link, ok := w.store.realLink(name); ok {
 				return w.addObject(link)
 			}
 		}

@@ -70,28 +70,3 @@ func changeMode(f *os.File, st *unix.Stat_t, mode uint32) error {
 	}
 	return unix.Fchmod(int(f.Fd()), mode&0o7777)
 }
-
-// inheritPrivacy hides src from those who may not read old, the file that it will replace. An editor gives its new file
-// the mode that the mount shows for the old one, which may be wider than the real one.
-func (w *Writer) inheritPrivacy(src, old location) error {
-	var st, oldSt unix.Stat_t
-	if err := unix.Fstatat(old.dir, old.name, &oldSt, unix.AT_SYMLINK_NOFOLLOW); err != nil {
-		return ignoreMissing(err)
-	}
-	if err := unix.Fstatat(src.dir, src.name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
-		return err
-	}
-	isFile := st.Mode&(unix.S_IFMT|unix.S_ISVTX) == unix.S_IFREG // a sticky one is a stored link
-	excess := st.Mode & objstore.Withheld(oldSt.Mode)
-	if !isFile || excess == 0 || !w.tenant.mayChangeMode(&st) {
-		return nil
-	}
-	f, err := src.open(unix.O_RDONLY | unix.O_NONBLOCK)
-	if err == nil {
-		err = errors.Join(changeMode(f, &st, st.Mode&^excess), f.Close())
-	}
-	if errors.Is(err, fs.ErrPermission) { // another user's file, so no editor has made it through a mount
-		return nil
-	}
-	return err
-}

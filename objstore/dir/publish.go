@@ -105,7 +105,7 @@ func (w *Writer) Swap(ctx context.Context, key string, data []byte, previous str
 			return err
 		}
 		if previous == "" {
-			return w.replace(temp, dst, key, "")
+			return w.replace(temp, dst, temp.name, key, "")
 		}
 		old, err := dst.lockVersion(previous)
 		if err != nil {
@@ -190,7 +190,7 @@ func (w *Writer) Copy(_ context.Context, from objstore.Info, to, previous string
 			if err := w.checkVersion(from.Key, from.ETag); err != nil {
 				return err
 			}
-			return w.replace(temp, dst, to, previous)
+			return w.replace(temp, dst, from.Key, to, previous)
 		})
 	})
 	from.Key = to

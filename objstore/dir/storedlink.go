@@ -57,9 +57,8 @@ func (s *Store) headLink(key string) (objstore.Info, error) {
 	return info, nil
 }
 
-// danglingLink describes key, whose target is known to be missing, as a stored link. It returns false if key is no
-// symbolic link.
-func (s *Store) danglingLink(key string) (objstore.Info, bool) {
+// realLink describes key as a stored link. It returns false if key is no symbolic link.
+func (s *Store) realLink(key string) (objstore.Info, bool) {
 	stat, err := follow(s, key, s.root.Lstat)
 	if err != nil || stat.Mode()&fs.ModeSymlink == 0 {
 		return objstore.Info{}, false
@@ -69,9 +68,9 @@ func (s *Store) danglingLink(key string) (objstore.Info, bool) {
 	return info, err == nil && objstore.IsLink(info.Size, info.LinkTarget)
 }
 
-// getDanglingLink is Get for a key that leads to no file.
-func (s *Store) getDanglingLink(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
-	link, ok := s.danglingLink(key)
+// getLink is Get for the version of a real link itself, which a mount shows, and the store if the link dangles.
+func (s *Store) getLink(ctx context.Context, key, etag string, off, n int64) (io.ReadCloser, error) {
+	link, ok := s.realLink(key)
 	if !ok || link.ETag != etag || off > link.Size-n || objstore.CheckSize(ctx, link.Size) != nil {
 		return nil, fail(objstore.OpGet, key, fs.ErrNotExist)
 	}

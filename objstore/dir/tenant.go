@@ -13,12 +13,6 @@ import (
 // of "nobody", whose files may belong to other programs.
 const squashedID = 65533
 
-// Permission bits of one class of users; see inode(7).
-const (
-	maySearch = 0o1
-	mayWrite  = 0o2
-)
-
 // A tenant is the user whose permissions a restricted [Writer] has. A nil tenant has those of the process.
 type tenant struct {
 	uid, gid uint32
@@ -99,7 +93,7 @@ func (t *tenant) checkSearch(dir int) error {
 	if err := unix.Fstat(dir, &st); err != nil {
 		return err
 	}
-	return t.check(&st, maySearch)
+	return t.check(&st, objstore.MaySearch)
 }
 
 // checkModify returns an error unless t may create, replace or remove the name at l.
@@ -111,7 +105,7 @@ func (t *tenant) checkModify(l location) error {
 	if err := unix.Fstat(l.dir, &parent); err != nil {
 		return err
 	}
-	if err := t.check(&parent, mayWrite|maySearch); err != nil {
+	if err := t.check(&parent, objstore.MayWrite|objstore.MaySearch); err != nil {
 		return err
 	}
 	if err := unix.Fstatat(l.dir, l.name, &target, unix.AT_SYMLINK_NOFOLLOW); err != nil {
@@ -120,7 +114,7 @@ func (t *tenant) checkModify(l location) error {
 	if parent.Mode&unix.S_ISVTX != 0 && !t.owns(&target) {
 		return fmt.Errorf("%w: user %d owns it, and the directory is sticky", objstore.ErrPermission, target.Uid)
 	}
-	return t.check(&target, mayWrite)
+	return t.check(&target, objstore.MayWrite)
 }
 
 // adopt makes t the owner of fd, which was just created in dir.

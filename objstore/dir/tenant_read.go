@@ -1,6 +1,7 @@
 package dir
 
 import (
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -9,10 +10,7 @@ import (
 	"syscall"
 
 	"github.com/shardwell/shardwell/objstore"
-	"github.com/shardwell/shardwell/objstore/chunk"
 )
-
-const mayRead = 0o4
 
 // A TenantView decides what tenants may read in an origin directory. They read as the user who also writes for them;
 // see [Writer.ForTenant]. The daemon and its cache can read everything, so each access needs a check.
@@ -32,27 +30,33 @@ func ViewForTenant(origin string) (TenantView, error) {
 	return TenantView{root, newTenant(st.Uid, st.Gid)}, nil
 }
 
-// Allows reports whether tenants may read a file, or list and enter a directory, provided that they can reach it.
-func (v TenantView) Allows(info fs.FileInfo) bool {
+// Allows reports whether tenants may read the file key, or list and enter that directory, provided that they can reach
+// it. info describes key.
+func (v TenantView) Allows(key string, info fs.FileInfo) bool {
+	want := uint32(objstore.MayRead)
 	if info.IsDir() {
-		return v.grants(info, mayRead|maySearch)
+		want |= objstore.MaySearch
 	}
-	return v.grants(info, mayRead)
+	return info.Mode()&fs.ModeSymlink != 0 || v.grants(filepath.Join(v.root, key), info, want)
 }
 
-func (v TenantView) grants(info fs.FileInfo, want fs.FileMode) bool {
+// grants reports whether tenants have the wanted permissions for the file with the given path and attributes.
+func (v TenantView) grants(name string, info fs.FileInfo, want uint32) bool {
 	st := info.Sys().(*syscall.Stat_t)
-	granted := info.Mode()
-	if st.Gid == v.user.gid {
-		granted >>= 3
+	if st.Uid == v.user.uid || want == 0 {
+		return true
 	}
-	return st.Uid == v.user.uid || granted&want == want
+	p := objstore.Permissions{UID: st.Uid, GID: st.Gid, Mode: uint32(info.Mode().Perm())}
+	var err error
+	p.ACL, err = xattrsOfPath(name).acl(objstore.ACLXattr)
+	isKnown := err == nil || errors.Is(err, syscall.ENOTSUP) || errors.Is(err, fs.ErrNotExist)
+	return isKnown && p.Allows(objstore.User{UID: v.user.uid, GID: v.user.gid}, want)
 }
 
 // CheckRead returns nil if tenants may read the file key, or list the directory key. Otherwise the error matches
 // [objstore.ErrPermission] or [objstore.ErrNotExist], unless the file system has failed.
 func (v TenantView) CheckRead(key string) error {
-	if err := v.check(key, mayRead); err != nil {
+	if err := v.check(key, objstore.MayRead); err != nil {
 		return fail(objstore.OpHead, key, err)
 	}
 	return nil
@@ -65,7 +69,7 @@ func (v TenantView) CheckVersion(key, etag string) error {
 		return err
 	}
 	info, err := os.Stat(filepath.Join(v.root, key))
-	if err == nil && !strings.HasSuffix(chunk.WithoutTime(etag), fmt.Sprintf("-%x", info.Sys().(*syscall.Stat_t).Ino)) {
+	if err == nil && !hasInode(etag, info.Sys().(*syscall.Stat_t).Ino) {
 		err = objstore.ErrChanged
 	}
 	if err != nil {
@@ -84,29 +88,21 @@ func (v TenantView) CheckLookup(key string) error {
 }
 
 // check verifies the path of key, and also the path of its target if it leads through a symbolic link.
-func (v TenantView) check(key string, want fs.FileMode) error {
+func (v TenantView) check(key string, want uint32) error {
 	hasLink, err := v.checkPath(key, want)
 	if err != nil || !hasLink {
 		return err
 	}
-	root, err := filepath.EvalSymlinks(v.root)
+	key, err = Inspector(v.root).resolve(key)
 	if err != nil {
 		return err
-	}
-	target, err := filepath.EvalSymlinks(filepath.Join(root, key))
-	if err != nil {
-		return err
-	}
-	key, err = filepath.Rel(root, target)
-	if err != nil || !filepath.IsLocal(key) {
-		return fmt.Errorf("%w: a link leaves the origin directory", objstore.ErrPermission)
 	}
 	_, err = v.checkPath(key, want)
 	return err
 }
 
 // checkPath verifies that tenants can reach key from the root, and have the wanted permissions for it.
-func (v TenantView) checkPath(key string, want fs.FileMode) (hasLink bool, _ error) {
+func (v TenantView) checkPath(key string, want uint32) (hasLink bool, _ error) {
 	name := v.root
 	names := strings.FieldsFunc(key, func(r rune) bool { return r == '/' })
 	for i, element := range names {
@@ -121,9 +117,9 @@ func (v TenantView) checkPath(key string, want fs.FileMode) (hasLink bool, _ err
 		}
 		needed := want
 		if i < len(names)-1 {
-			needed = maySearch
+			needed = objstore.MaySearch
 		}
-		if !v.grants(info, needed) {
+		if !v.grants(name, info, needed) {
 			return hasLink, fmt.Errorf("%w: volumes read as user %d, and the path has an element with mode %04o",
 				objstore.ErrPermission, v.user.uid, info.Mode().Perm())
 		}

@@ -161,9 +161,12 @@ func (l location) openWithMode(flags int, mode uint32) (*os.File, error) {
 func (l location) lock() { _ = unix.Flock(l.dir, unix.LOCK_EX) }
 
 func (w *Writer) checkVersion(key, want string) error {
-	info, err := w.store.root.Stat(key)
-	if classOf(err) == objstore.ErrNotExist {
-		info, err = w.store.root.Lstat(key) // it may be a dangling link
+	info, err := w.store.root.Lstat(key)
+	if err == nil && info.Mode()&fs.ModeSymlink != 0 && !hasVersion(info, want) { // the version may be its target's
+		info, err = w.store.stat(key)
+		if classOf(err) == objstore.ErrNotExist {
+			return objstore.ErrChanged
+		}
 	}
 	if err == nil && !hasVersion(info, want) {
 		return objstore.ErrChanged
@@ -171,8 +174,9 @@ func (w *Writer) checkVersion(key, want string) error {
 	return err
 }
 
-// replace renames src to dst, whose key must have the version previous.
-func (w *Writer) replace(src, dst location, key, previous string) (err error) {
+// replace renames src to dst, whose key must have the version previous. from is the key under which the content was
+// stored.
+func (w *Writer) replace(src, dst location, from, key, previous string) (err error) {
 	if previous == "" {
 		// Network file systems lack RENAME_NOREPLACE.
 		err = unix.Linkat(src.dir, src.name, dst.dir, dst.name, 0)
@@ -186,7 +190,7 @@ func (w *Writer) replace(src, dst location, key, previous string) (err error) {
 		dst.lock()
 		err = w.checkVersion(key, previous)
 		if err == nil {
-			err = w.inheritPrivacy(src, dst)
+			err = inheritUploaded(from, src, dst)
 		}
 		if err == nil {
 			err = unix.Renameat(src.dir, src.name, dst.dir, dst.name)
@@ -219,7 +223,7 @@ func (w *Writer) put(
 			return err
 		}
 		info = w.store.infoOf(key, stat)
-		return w.replace(temp, dst, key, previous)
+		return w.replace(temp, dst, temp.name, key, previous)
 	})
 	return w.store.restamp(info), err
 }
@@ -232,8 +236,8 @@ func (w *Writer) CheckPut(key string) error {
 	})
 }
 
-// create writes and syncs the file temp, which will replace old. temp gets no permissions beyond mode, except that it
-// inherits the execute bits of old. progress may be nil.
+// create writes and syncs the file temp, which will replace old. temp gets no permissions beyond mode, except for the
+// execute bits of old and a mode that the program has set. progress may be nil.
 func (w *Writer) create(
 	ctx context.Context, temp, old location, content *io.SectionReader, mode uint32, progress func(int64),
 ) error {
@@ -242,34 +246,15 @@ func (w *Writer) create(
 		return err
 	}
 	err = w.tenant.adopt(int(f.Fd()), temp.dir)
-	if err == nil {
-		err = copyPermissions(f, old, mode&0o777|0o111)
-	}
 	if err == nil && mode&unix.S_ISVTX != 0 {
 		err = markLink(f)
+	} else if err == nil {
+		err = w.setUp(ctx, f, old, mode)
 	}
 	if err == nil {
-		markOpened(ctx, f)
 		err = w.fill(ctx, f, content, progress)
 	}
 	return errors.Join(err, f.Close())
-}
-
-// copyPermissions gives f the permissions within mask and, if possible, the owner of the file that it will
-// replace, so that a private file does not become readable by others.
-func copyPermissions(f *os.File, old location, mask uint32) error {
-	var st unix.Stat_t
-	if err := unix.Fstatat(old.dir, old.name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil ||
-		st.Mode&unix.S_IFMT != unix.S_IFREG {
-		return ignoreMissing(err)
-	}
-	if err := f.Chmod(fs.FileMode(st.Mode & mask)); err != nil {
-		return err
-	}
-	if f.Chown(int(st.Uid), int(st.Gid)) != nil { // requires privileges
-		_ = f.Chown(-1, int(st.Gid))
-	}
-	return nil
 }
 
 func (w *Writer) fill(ctx context.Context, f *os.File, content *io.SectionReader, progress func(int64)) error {
@@ -292,8 +277,10 @@ func (w *Writer) fill(ctx context.Context, f *os.File, content *io.SectionReader
 	}
 	// Inode numbers are reused and the kernel's timestamps are coarse, so two versions could
 	// otherwise get the same ETag.
-	now := unix.NsecToTimeval(time.Now().UnixNano())
-	return errors.Join(unix.Futimes(int(f.Fd()), []unix.Timeval{now, now}), f.Sync())
+	now := time.Now()
+	accessed := cmp.Or(markOpened(ctx, f), now)
+	times := []unix.Timeval{unix.NsecToTimeval(accessed.UnixNano()), unix.NsecToTimeval(now.UnixNano())}
+	return errors.Join(unix.Futimes(int(f.Fd()), times), f.Sync())
 }
 
 // Move implements [objstore.Writer].
@@ -307,7 +294,7 @@ func (w *Writer) Move(_ context.Context, from objstore.Info, to, previous string
 		if err := w.checkVersion(from.Key, from.ETag); err != nil {
 			return err
 		}
-		return w.at(to, func(dst location) error { return w.replace(src, dst, to, previous) })
+		return w.at(to, func(dst location) error { return w.replace(src, dst, from.Key, to, previous) })
 	})
 	from.Key = to
 	return w.store.restamp(from), err

@@ -123,8 +123,8 @@ func (m *mirror) scan(ctx context.Context) (map[string]file, error) {
 			info, err := m.tree.Lstat(name)
 			switch {
 			case err != nil, info.Mode().Type()&^(fs.ModeDir|fs.ModeSymlink) != 0: // a special file has no content
-			case !isReadable(info) && name == "lost+found": // it belongs to the file system
-			case !isReadable(info):
+			case !isReadable(name, info) && name == "lost+found": // it belongs to the file system
+			case !isReadable(name, info):
 				m.omitted = fmt.Sprintf("%q is not archived, because this volume may not read it", name)
 			case info.Mode()&fs.ModeSymlink != 0 && info.Size() > objstore.MaxTargetBytes:
 				m.omitted = fmt.Sprintf("%q is not archived, because the link's target is too long", name)
@@ -145,12 +145,12 @@ func (m *mirror) scan(ctx context.Context) (map[string]file, error) {
 }
 
 // readable returns a test for the files and directories that the archive's owner may read.
-func (a *Access) readable() (func(fs.FileInfo) bool, error) {
+func (a *Access) readable() (func(name string, info fs.FileInfo) bool, error) {
 	if a.Tenant == "" {
-		return func(fs.FileInfo) bool { return true }, nil
+		return func(string, fs.FileInfo) bool { return true }, nil
 	}
 	view, err := dir.ViewForTenant(a.Dir.Origin)
-	return view.Allows, err
+	return func(name string, info fs.FileInfo) bool { return view.Allows(a.DirPrefix+name, info) }, err
 }
 
 func isReserved(base string) bool {

@@ -2,6 +2,7 @@ package writeback
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -14,19 +15,36 @@ import (
 // has no field for that.
 const savedFormat = "-%x-%o-%x"
 
+// chosenFormat follows savedFormat if the file has [objstore.Saved.Chosen]. It ends with the mode of savedFormat.
+const chosenFormat = "-%x-%x-%x-%o-%o"
+
 func recordSaved(op *journal.Op, s objstore.Saved) {
 	var opened int64
 	if !s.Opened.IsZero() {
 		opened = s.Opened.UnixNano()
 	}
 	random, _, _ := strings.Cut(op.ID, "-")
-	op.ID = random + fmt.Sprintf(savedFormat, opened, s.Mode, s.FileTime)
+	c := s.Chosen
+	if c.Fields == 0 {
+		op.ID = random + fmt.Sprintf(savedFormat, opened, s.Mode, s.FileTime)
+		return
+	}
+	// A node that reads only savedFormat gives the file its own group, which must gain nothing over the others.
+	others := s.Mode & 0o007
+	plain := s.Mode
+	if c.Sets(objstore.FieldGID) {
+		plain &^= 0o070 &^ (others << 3)
+	}
+	op.ID = random + fmt.Sprintf(savedFormat+chosenFormat, opened, plain, s.FileTime,
+		c.Fields, c.To.UID, c.To.GID, c.To.Mode, s.Mode)
 }
 
 func savedOf(op *journal.Op) (s objstore.Saved) {
 	var opened int64
 	_, record, _ := strings.Cut(op.ID, "-")
-	_, _ = fmt.Sscanf("-"+record, savedFormat, &opened, &s.Mode, &s.FileTime) // other operations have no record
+	c := &s.Chosen
+	_, _ = fmt.Sscanf("-"+record, savedFormat+chosenFormat, &opened, &s.Mode, &s.FileTime, // a record can end early
+		&c.Fields, &c.To.UID, &c.To.GID, &c.To.Mode, &s.Mode)
 	if opened != 0 {
 		s.Opened = time.Unix(0, opened)
 	}
@@ -64,4 +82,20 @@ func (c *Client) SetMode(ctx context.Context, key string, from, to uint32) error
 		return err
 	}
 	return w.SetMode(ctx, key, from, to)
+}
+
+// SetPermissions implements [objstore.PermissionSetter] for a directory origin.
+func (c *Client) SetPermissions(ctx context.Context, key string, owner uint32, change objstore.PermissionChange) error {
+	w, err := c.link.writer()
+	if err != nil {
+		return err
+	}
+	setter, ok := w.(objstore.PermissionSetter)
+	if !ok {
+		return fmt.Errorf("change the owner of %q: %w", key, errors.ErrUnsupported)
+	}
+	if err := c.await(ctx); err != nil {
+		return err
+	}
+	return setter.SetPermissions(ctx, key, owner, change)
 }
