@@ -106,7 +106,7 @@ mv saved saved~; cp saved~ saved; mv moved moved2; cp moved2 moved3; echo b >rew
 
 // With peer durability, the second node gets the mode from the journal until the upload ends.
 func TestPrivateFilesOnASecondNode(t *testing.T) {
-	shared := t.TempDir()
+	shared := reachableDir(t)
 	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--origin-dir", shared}})
 	for name, flags := range map[string][]string{"bucket": {"--writable"}, "peer": {"--writable", peerDurability}} {
 		t.Run(name, func(t *testing.T) {
@@ -120,14 +120,15 @@ func TestPrivateFilesOnASecondNode(t *testing.T) {
 			_, err = runAs(t, 0, own, `umask 022; cp key copy; cp -r dir dir2`)
 			must(t, err)
 
-			var pods errgroup.Group
-			for _, uid := range []int{0, 1000, 1001, 1002} {
-				pods.Go(func() error {
-					_, err := runAs(t, uid, volume, `cat $(seq 20) key dir/f`)
+			const reads, isRefused = `cat $(seq 20) key dir/f`, `for f in $(seq 20) key dir/f; do cat $f && exit 1; done; :`
+			var users errgroup.Group
+			for uid, script := range map[int]string{0: reads, 1000: reads, 1001: isRefused, 1002: isRefused} {
+				users.Go(func() error {
+					_, err := runAs(t, uid, volume, script)
 					return err
 				})
 			}
-			must(t, pods.Wait())
+			must(t, users.Wait())
 
 			_, err = c.Nodes[1].Command("sync", own)
 			must(t, err)

@@ -97,6 +97,8 @@ type Config struct {
 	// read-only mount lists. Its error fails that call. It may block. etag is set if the version comes from cached
 	// metadata, and [objstore.ErrChanged] then makes the mount look the file up again.
 	CheckRead func(key, etag string) error
+	// Directory is set if the origin is a directory.
+	Directory *Directory
 	// MetadataTimeout limits the metadata requests of one lookup, open or readdir.
 	MetadataTimeout time.Duration
 	// Origin, MaxStale, Pinned and OutageAuthTTL control what the mount serves while the origin is down; see

@@ -39,6 +39,7 @@ type Session struct {
 	readahead readahead
 	fs        mountedFS
 	reads     *readPath
+	directory *directory // nil unless the origin is one
 	ownsState bool
 	accounts  *budget.Group
 	requests  *budget.Account // memory for requests in progress
@@ -97,6 +98,10 @@ func (s *Session) open() (err error) {
 			return err
 		}
 		s.ownsState = true
+	}
+	s.directory = newDirectory(s)
+	if s.directory != nil && !c.Snapshot {
+		c.Metadata = linkedMetadata{c.Metadata, s.directory}
 	}
 	if c.Writable {
 		return s.openWritable()
@@ -172,6 +177,7 @@ func (s *Session) Run(ctx context.Context) error {
 	taskCtx, cancel := context.WithCancel(ctx)
 	var tasks sync.WaitGroup
 	tasks.Go(func() { s.fs.run(taskCtx) })
+	tasks.Go(func() { s.directory.run(taskCtx) })
 	tasks.Go(func() { s.reads.next.Run(taskCtx) })
 	err := conn.Serve(ctx)
 	cancel()
@@ -248,6 +254,7 @@ func (s *Session) Close() error {
 // directories are not affected. It returns the errors of [namespace.Namespace.Invalidate] and of ctx. Once the
 // notification to the kernel is queued, it is sent even if ctx is done.
 func (s *Session) Invalidate(ctx context.Context, prefix string) error {
+	s.directory.invalidate()
 	f, ok := s.fs.(*fileSystem)
 	if !ok {
 		return nil // nothing is cached

@@ -150,11 +150,11 @@ func objectURI(uri, name string) string { return strings.TrimSuffix(tree.DirPref
 // download copies one object to a temporary file and renames it when complete.
 func (g *getter) download(ctx context.Context, uri, name, to string, listed objects.Entry) error {
 	if dir := path.Dir(to); dir != "." {
-		if err := g.root.MkdirAll(dir, 0o755); err != nil {
+		if err := g.makeDirs(uri, dir); err != nil {
 			return fmt.Errorf("%s: %w", to, err)
 		}
 	}
-	f, part, err := g.createPart(to)
+	f, part, err := g.createPart(to, g.modes.limit(copyFileMode, objectURI(uri, name), listed.Version))
 	if err != nil {
 		return fmt.Errorf("%s: %w", printable.String(to), err)
 	}
@@ -167,6 +167,11 @@ func (g *getter) download(ctx context.Context, uri, name, to string, listed obje
 		}
 		if name == "" {
 			g.total.Store(e.Size)
+		}
+		if e.Version != listed.Version {
+			if err := in.limitMode(objectURI(uri, name), e.Version); err != nil {
+				return err
+			}
 		}
 		return in.begin(e)
 	}

@@ -36,11 +36,11 @@ func isInMount(root *os.Root) bool {
 //
 // The name normally follows from to, so that the next command frees the space of one that was killed. That takes O_EXCL
 // and a lock, each of which costs a mount several requests. In a mount, the name is therefore random.
-func (g *getter) createPart(to string) (f *os.File, part string, err error) {
+func (g *getter) createPart(to string, mode fs.FileMode) (f *os.File, part string, err error) {
 	dir, base := path.Split(to)
 	if g.isInMount {
 		part = dir + rand.Text() + tree.PartSuffix
-		f, err = g.root.OpenFile(part, os.O_CREATE|os.O_WRONLY, 0o644)
+		f, err = g.root.OpenFile(part, os.O_CREATE|os.O_WRONLY, mode)
 		return f, part, err
 	}
 	part = to + tree.PartSuffix
@@ -48,7 +48,7 @@ func (g *getter) createPart(to string) (f *os.File, part string, err error) {
 		part = fmt.Sprintf("%s%x%s", dir, sha256.Sum256([]byte(base)), tree.PartSuffix)
 	}
 	for {
-		f, err = openLocked(g.root, part, os.O_CREATE|os.O_EXCL)
+		f, err = openLocked(g.root, part, os.O_CREATE|os.O_EXCL, mode)
 		if errors.Is(err, fs.ErrExist) {
 			err = removeAbandoned(g.root, part)
 		}
@@ -63,7 +63,7 @@ func removeAbandoned(root *os.Root, part string) error {
 	info, err := root.Lstat(part)
 	if err == nil && info.Mode().IsRegular() {
 		var f *os.File
-		f, err = openLocked(root, part, syscall.O_NONBLOCK)
+		f, err = openLocked(root, part, syscall.O_NONBLOCK, 0)
 		if f != nil {
 			err = errors.Join(root.Remove(part), f.Close())
 		}
@@ -78,8 +78,8 @@ func removeAbandoned(root *os.Root, part string) error {
 
 // openLocked opens name for writing and locks it, if the file system supports locks. It returns neither a file nor an
 // error if another command has renamed or removed the file in between.
-func openLocked(root *os.Root, name string, flags int) (*os.File, error) {
-	f, err := root.OpenFile(name, os.O_WRONLY|flags, 0o644)
+func openLocked(root *os.Root, name string, flags int, mode fs.FileMode) (*os.File, error) {
+	f, err := root.OpenFile(name, os.O_WRONLY|flags, mode)
 	if err != nil {
 		return nil, err
 	}

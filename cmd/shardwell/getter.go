@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -59,6 +60,7 @@ type getter struct {
 	unchanged    atomic.Int64 // files that an earlier command has copied
 	space        spaceTracker
 	links        *linker
+	modes        sourceModes
 
 	mu       sync.Mutex
 	failures []error
@@ -75,7 +77,7 @@ func (g *getter) all(ctx context.Context, uri, dir string) (err error) {
 	if err != nil {
 		return err
 	}
-	g.root, err = openDestination(dir)
+	g.root, err = openDestination(dir, g.modes.limit(copyDirMode, sourceDir(uri), ""))
 	if err != nil {
 		return fmt.Errorf("directory %s: %w", dir, err)
 	}
@@ -122,13 +124,14 @@ func (g *getter) summarize(took time.Duration) {
 	fmt.Fprintln(g.s.err, text)
 }
 
-// openDestination creates and opens dir. It refuses a path through a symbolic link that is stored in a mount, because
-// such a link could lead anywhere.
-func openDestination(dir string) (*os.Root, error) {
+// openDestination creates dir with the given mode if it is missing, and opens it. It refuses a path through a symbolic
+// link that is stored in a mount, because such a link could lead anywhere.
+func openDestination(dir string, mode os.FileMode) (*os.Root, error) {
 	if err := fuse.CheckNoStoredLink(dir); err != nil {
 		return nil, err
 	}
-	if err := os.MkdirAll(dir, 0o755); err != nil {
+	_ = os.MkdirAll(filepath.Dir(filepath.Clean(dir)), copyDirMode) // the next call reports any error
+	if err := os.MkdirAll(dir, mode); err != nil {
 		return nil, errors.Unwrap(err)
 	}
 	return os.OpenRoot(dir)

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
-	"syscall"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
@@ -66,7 +65,8 @@ func (a attributes) SetXAttr(_ <-chan struct{}, in *gofuse.SetXAttrIn, attr stri
 
 // SetAttr changes the size, permissions or modification time of a node. Permissions and chosen times last only as long
 // as the node, although a directory origin applies the permissions to its own file. A change of owner succeeds but has
-// no effect, because tar and cp treat an error as a failed copy when they run as root.
+// no effect, because tar and cp treat an error as a failed copy when they run as root. For real owners, see
+// [FS.ChangePermissions].
 func (a attributes) SetAttr(_ <-chan struct{}, in *gofuse.SetAttrIn, out *gofuse.AttrOut) gofuse.Status {
 	defer a.lockNode(in.NodeId)()
 	return a.withFile(&in.InHeader, in.NodeId, "setattr", func(file file) error {
@@ -87,9 +87,7 @@ func (a attributes) SetAttr(_ <-chan struct{}, in *gofuse.SetAttrIn, out *gofuse
 		}
 		file.update(func(s *state) {
 			if mode, ok := in.GetMode(); ok {
-				s.HasMode = true
-				s.withheld = 0
-				s.Mode = s.Mode&syscall.S_IFMT | mode&0o777
+				s.setMode(mode)
 			}
 			if t, ok := in.GetMTime(); ok {
 				s.ModTime = t.UnixNano()

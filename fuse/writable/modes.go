@@ -10,14 +10,22 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// shownMode returns the mode that programs see. What is private in a directory origin appears so, because cp and
-// editors give that mode to the files that they make from it. A mount that admits other users is exempt: the origin
-// does not record which of them has made a file, so the mode would exclude its author.
+// knownMode returns the mode of a node, less what a directory origin withholds.
+func (s state) knownMode() uint32 { return s.Mode &^ s.withheld }
+
+// shownMode returns the mode against which the kernel checks calls. On a mount that admits other users, a private mode
+// would exclude the file's author, who does not own the node.
 func (c *core) shownMode(s state) uint32 {
 	if c.cfg.AllowOther {
 		return s.Mode
 	}
-	return s.Mode &^ s.withheld
+	return s.knownMode()
+}
+
+func (s *state) setMode(mode uint32) {
+	s.HasMode = true
+	s.withheld = 0
+	s.Mode = s.Mode&syscall.S_IFMT | mode&0o777
 }
 
 // chosenMode returns the [objstore.Saved.Mode] of the file.
@@ -25,7 +33,7 @@ func (s state) chosenMode() uint32 {
 	if !s.HasMode {
 		return objstore.ModeWithout(s.withheld)
 	}
-	return s.Mode &^ s.withheld
+	return s.knownMode()
 }
 
 // storeMode applies a mode to the stored form of s in a directory origin, which other users can read without a mount.
@@ -34,7 +42,7 @@ func (c *core) storeMode(ctx context.Context, s state, mode uint32) error {
 	if c.cfg.Bucket.IsObjectStore() || !isStored || s.Unlinked || s.isLink() {
 		return nil
 	}
-	shown := c.shownMode(s)
+	shown := s.knownMode()
 	err := c.origin.modify(func(w objstore.Namespace) error { return w.SetMode(ctx, s.key, shown, mode) })
 	hides := shown&^mode&0o044 != 0
 	if errors.Is(err, objstore.ErrPermission) && hides {

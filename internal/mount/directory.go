@@ -3,18 +3,57 @@ package mount
 import (
 	"context"
 	"errors"
+	"os"
 	"path"
 	"time"
 
 	"github.com/shardwell/shardwell/fuse"
+	"github.com/shardwell/shardwell/internal/config"
+	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/dir"
 )
 
-// applyFilePermissions limits a tenant's mount of a directory origin to what [dir.TenantView] allows. Such an origin
-// has no credentials that could do so. Other mounts are unchanged.
+// writableStatusAge lets the attributes that a writable mount gets for a lookup serve the rest of that system call.
+const writableStatusAge = time.Second
+
+// directoryConfig returns how m treats the permissions and links of its directory origin.
+func (m *Mount) directoryConfig() *fuse.Directory {
+	o := m.Options
+	defaults := config.Default()
+	isAdmins := m.Tenant == ""
+	hasOwnIDs := o.UID == os.Geteuid() && o.GID == os.Getegid()
+	d := &fuse.Directory{
+		Inspector:        dir.Inspect(m.Bucket.Origin),
+		SetsOwners:       isAdmins,
+		ShowsModes:       isAdmins && hasOwnIDs && o.FileMode == defaults.FileMode && o.DirMode == defaults.DirMode,
+		ChecksCallers:    isAdmins && o.AllowOther,
+		HidesUpwardLinks: !isAdmins && !o.Writable,
+		IsPending:        journal.IsPending,
+	}
+	// With other modes, the kernel could not cache the real owners, which a read-only mount needs for its speed.
+	d.ShowsOwners = d.ShowsModes || (isAdmins && hasOwnIDs && o.Writable)
+	d.LookupAge, d.OpenAge = o.Consistency.MaxAge()
+	switch {
+	case o.Writable:
+		d.LookupAge = writableStatusAge
+	case o.Consistency.Mode == config.ConsistencyImmutable: // permissions change even if content does not
+		d.LookupAge = time.Duration(o.AuthTTL)
+		d.OpenAge = d.LookupAge
+	default:
+		d.VersionsFollowModes = d.OpenAge > 0
+	}
+	return d
+}
+
+// applyFilePermissions makes a mount of a directory origin obey the permissions there. Such an origin has no credentials
+// that could limit access. A tenant gets what [dir.TenantView] allows. Other mounts are unchanged.
 func (m *Mount) applyFilePermissions(c *fuse.Config) {
-	if m.Tenant == "" || m.Bucket.Name != "" {
+	if m.Bucket.Name != "" {
+		return
+	}
+	c.Directory = m.directoryConfig()
+	if m.Tenant == "" {
 		return
 	}
 	d := tenantDirectory{c.Metadata, m.Bucket.Origin}

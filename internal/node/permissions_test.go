@@ -2,10 +2,15 @@ package node
 
 import (
 	"errors"
+	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"strconv"
 	"syscall"
 	"testing"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/mount"
@@ -105,6 +110,61 @@ func TestArchiveOfVolumeOmitsPrivateFiles(t *testing.T) {
 	for _, name := range []string{"token", "closed"} {
 		if err := syscall.Stat(bucket+"/copy/"+name, new(syscall.Stat_t)); !errors.Is(err, syscall.ENOENT) {
 			t.Errorf("%s in the archive: %v, want ENOENT", name, err)
+		}
+	}
+}
+
+// A Pod reads the private files of its volume under any user ID, and their copies are private. An ACL can exclude it.
+func TestVolumeShowsPrivateFilesAsPrivate(t *testing.T) {
+	t.Parallel()
+	needMounts(t)
+	root := newSharedDirectory(t)
+	// user::rw- user:65533:--- group::r-- mask::r-- other::r--
+	const acl = "\x02\x00\x00\x00" + "\x01\x00\x06\x00\x00\x00\x00\x00" + "\x02\x00\x00\x00\xfd\xff\x00\x00" +
+		"\x04\x00\x04\x00\x00\x00\x00\x00" + "\x10\x00\x04\x00\x00\x00\x00\x00" + "\x20\x00\x04\x00\x00\x00\x00\x00"
+	if err := syscall.Setxattr(root+"/public", "system.posix_acl_access", []byte(acl), 0); err != nil {
+		t.Skipf("cannot set an ACL: %v", err)
+	}
+	cfg := testConfig(t, newOrigin(t, nil).URL())
+	cfg.OriginDirs = []string{root}
+	n := start(t, cfg)
+	volume := func(writable string) string {
+		dir := mountpoint(t)
+		_, err := n.Mount(t.Context(), mount.Request{
+			URI: "file://" + root, Dir: dir, Tenant: auth.Tenant{Name: "team"}, Options: map[string]string{
+				"writable": writable, "allowOther": "true", "fileMode": "0666", "dirMode": "0777", "uid": "0", "gid": "0",
+			},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return dir
+	}
+	pod := func(uid int, dir, script string) error {
+		const asUser = `cd "$0" && exec setpriv --reuid "$1" --regid "$1" --clear-groups sh -ec "$2"`
+		out, err := exec.CommandContext(t.Context(), "sh", "-c", asUser, dir, strconv.Itoa(uid), script).CombinedOutput()
+		if err != nil {
+			return fmt.Errorf("user %d: %s: %s%w", uid, script, out, err)
+		}
+		return nil
+	}
+	const save = `umask 077; mkdir run; echo 1 >run/model; if chgrp 4321 run/model; then exit 1; fi
+		chown 1:4321 run/model; chmod 640 run/model`
+	if err := pod(0, volume("true"), save); err != nil {
+		t.Fatal(err)
+	}
+	for _, writable := range []string{"false", "true"} {
+		dir := volume(writable)
+		denied(t, "a file whose ACL excludes volumes", dir+"/public")
+		var pods errgroup.Group
+		for uid := 1000; uid < 1004; uid++ {
+			pods.Go(func() error {
+				return pod(uid, dir, `for i in $(seq 20); do
+					read -r line <run/model; test "$(stat -c %a run run/model | xargs)" = "700 600"; done`)
+			})
+		}
+		if err := pods.Wait(); err != nil {
+			t.Errorf("writable=%s: %v", writable, err)
 		}
 	}
 }
