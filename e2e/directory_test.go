@@ -163,7 +163,6 @@ func ownersBelow(t *testing.T, root string) (text string, names []string) {
 
 func TestProgramsLeaveTheReadersThatTheyWouldInTheDirectory(t *testing.T) {
 	shared := reachableDir(t)
-	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--origin-dir", shared}})
 	programs := []string{
 		"sed -i s/f/g/ FILE", "echo more >>FILE", "echo new >FILE", "chmod 640 FILE", "chmod go+r FILE", "chmod 600 FILE",
 		"chgrp 2002 FILE", "chown 1003:2001 FILE", "cp FILE NEW", "cp -p FILE NEW", "mv -f FILE NEW", "mv -f FILE OTHER",
@@ -171,9 +170,14 @@ func TestProgramsLeaveTheReadersThatTheyWouldInTheDirectory(t *testing.T) {
 		"mkdir -m 750 NEW", "tar c FILE | tar x -C DIR --transform 's,.*/,,' --backup=none",
 		"exec 3>>FILE; echo 1 >&3; mv -f FILE NEW",
 	}
-	for name, flags := range map[string][]string{"bucket": {}, "peer": {peerDurability}} {
+	for name, flags := range map[string][]string{"bucket": {}, "peer": {peerDurability}, "alone": {peerDurability}} {
 		t.Run(name, func(t *testing.T) {
-			seed := seed + uint64(len(flags))
+			nodes := 1
+			if name == "peer" {
+				nodes = 2
+			}
+			c := start(t, cluster.Options{Nodes: nodes, Flags: []string{"--origin-dir", shared}})
+			seed := seed + uint64(len(name))
 			rng := rand.New(rand.NewPCG(seed, 1))
 			origin := shared + "/" + name
 			twin := origin + "-twin"

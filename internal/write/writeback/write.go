@@ -198,7 +198,7 @@ func (c *Client) spill(ctx context.Context, f *staging.File, key, previous strin
 		return objstore.Info{}, err
 	}
 	tempKey := c.link.Prefix + spillPrefix + rand.Text()
-	temp, err := w.Put(objstore.WithSaved(ctx, f.Saved), tempKey, content.SectionReader, "")
+	temp, err := c.putSpill(objstore.WithSaved(ctx, f.Saved), w, tempKey, key, content.SectionReader)
 	if err != nil {
 		return temp, err
 	}
@@ -211,6 +211,27 @@ func (c *Client) spill(ctx context.Context, f *staging.File, key, previous strin
 		if !c.worker.forged.Load() && !journal.IsPending(info.ETag) {
 			c.worker.populate(ctx, c.link.Bucket.Object(info), content)
 		}
+	}
+	return info, err
+}
+
+// putSpill stores the content of key as tempKey. In a directory origin, it makes the file in the directory of key,
+// which determines its group and ACL.
+func (c *Client) putSpill(
+	ctx context.Context, w objstore.Publisher, tempKey, key string, content *io.SectionReader,
+) (objstore.Info, error) {
+	if c.link.Bucket.IsObjectStore() {
+		return w.Put(ctx, tempKey, content, "")
+	}
+	token, err := w.Prepare(ctx, objstore.Upload{
+		Key: key, Size: content.Size(), TempDir: c.link.Prefix, Open: func() io.ReaderAt { return content },
+	})
+	if err != nil {
+		return objstore.Info{}, err
+	}
+	info, err := w.Complete(ctx, tempKey, token, "")
+	if err != nil {
+		_ = w.Abort(ctx, tempKey, token) // AbortUploads tries again
 	}
 	return info, err
 }
