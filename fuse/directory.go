@@ -117,7 +117,10 @@ func (d *directory) isFresh(at time.Time, maxAge time.Duration) bool {
 	return time.Since(at) < maxAge && at.After(*d.invalidated.Load())
 }
 
-func (d *directory) isDown() bool { return d.cfg.Origin != nil && objstore.IsDown(d.cfg.Origin) }
+// isFailing reports whether the file system hangs or is down.
+func (d *directory) isFailing() bool {
+	return d.overdue.Load() > 0 || (d.cfg.Origin != nil && objstore.IsDown(d.cfg.Origin))
+}
 
 // inspect returns the result of call, which queries the file system. It gives up when ctx is done or the mount's
 // timeout has passed. If the caller has a fallback, it gives up much sooner, and at once on a file system that hangs.

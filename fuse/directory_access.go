@@ -28,8 +28,8 @@ type grant struct {
 var errUnknownCaller = fmt.Errorf("%w: the calling process is in a PID namespace that the daemon cannot see",
 	objstore.ErrPermission)
 
-// callerOf returns the credentials of a request. The daemon's own user counts as privileged unless that is root, because
-// the file system checks all that the daemon does.
+// callerOf returns the credentials of a request. The daemon's own user counts as privileged unless that is root,
+// because the file system checks all that the daemon does.
 func callerOf(h *gofuse.InHeader) (process.Credentials, error) {
 	c, ok := process.CredentialsOf(h.Pid, h.Uid, h.Gid)
 	if !ok {
@@ -41,7 +41,7 @@ func callerOf(h *gofuse.InHeader) (process.Credentials, error) {
 
 // usableAge returns the age up to which permissions count, which an outage can extend.
 func (d *directory) usableAge(maxAge time.Duration) time.Duration {
-	if maxAge > 0 && (d.overdue.Load() > 0 || d.isDown()) {
+	if maxAge > 0 && d.isFailing() {
 		return max(maxAge, d.cfg.OutageAuthTTL)
 	}
 	return maxAge
@@ -145,7 +145,7 @@ func (f *directoryFS) Readlink(cancel <-chan struct{}, h *gofuse.InHeader) ([]by
 	if !f.cfg.Writable && !f.cfg.Snapshot {
 		link, _ := f.linkAt(f.conn().Context(h), n.Key, namespace.Forever) // the call below reports any error
 		if link.value.isShown() && link.value.Info.ETag == n.Version {
-			return []byte(link.value.Info.LinkTarget), gofuse.OK // unlike a stored link, it is known to stay in the mount
+			return []byte(link.value.Info.LinkTarget), gofuse.OK // it is known to stay in the mount
 		}
 	}
 	return f.FileSystem.Readlink(cancel, h)

@@ -12,8 +12,8 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// The store of a directory origin follows real links, so that a snapshot, a warm-up or a copy of a tree of links has its
-// data. Whether a link can be shown as one depends on the mount: its target must be inside.
+// The store of a directory origin follows real links, so that a snapshot, a warm-up or a copy of a tree of links has
+// its data. Whether a link can be shown as one depends on the mount: its target must be inside.
 
 // maxSingleLinkChecks is the number of names for which a stat each is cheaper than reading their directory.
 const maxSingleLinkChecks = 16
@@ -53,7 +53,7 @@ func (d *directory) linkAt(ctx context.Context, key string, maxAge time.Duration
 		return dated[realLink]{at: set.at}, nil
 	}
 	now := dated[realLink]{at: time.Now()}
-	hasFallback := !d.cfg.Writable && (isKnown || d.isDown())
+	hasFallback := !d.cfg.Writable && (isKnown || d.isFailing())
 	link, err := inspect(ctx, d, hasFallback, func() (objstore.RealLink, error) {
 		link, _ := d.Inspector.Link(d.prefix(), key)
 		return link, nil
@@ -82,7 +82,7 @@ func (d *directory) linksIn(ctx context.Context, dir string, maxAge time.Duratio
 		return last.value, nil
 	}
 	start := time.Now()
-	hasFallback := !d.cfg.Writable && (isKnown || d.isDown())
+	hasFallback := !d.cfg.Writable && (isKnown || d.isFailing())
 	set, err := inspect(ctx, d, hasFallback, func() (set linkSet, err error) {
 		set.names, set.stamp, err = d.Inspector.LinkNames(dir, last.value.stamp)
 		return set, err

@@ -198,7 +198,7 @@ func (f writableDirectoryFS) SetAttr(cancel <-chan struct{}, in *gofuse.SetAttrI
 	var err error
 	if _, isOpen := in.GetFh(); !isOpen && in.Valid&gofuse.FATTR_SIZE != 0 {
 		err = f.checkUse(h, n, objstore.MayWrite)
-	} else if in.Valid&(gofuse.FATTR_MTIME_NOW|gofuse.FATTR_SIZE) == gofuse.FATTR_MTIME_NOW { // it stores the file again
+	} else if in.Valid&(gofuse.FATTR_MTIME_NOW|gofuse.FATTR_SIZE) == gofuse.FATTR_MTIME_NOW {
 		err = f.checkTouch(h, n)
 	}
 	if err != nil {
@@ -222,7 +222,7 @@ func (f writableDirectoryFS) SetAttr(cancel <-chan struct{}, in *gofuse.SetAttrI
 	return gofuse.OK
 }
 
-// checkTouch returns an error unless the caller may renew the time of a node.
+// checkTouch returns an error unless the caller may renew the time of a node, which stores a small file again.
 func (f writableDirectoryFS) checkTouch(h *gofuse.InHeader, n writable.Description) error {
 	st := f.statusOf(f.conn().Context(h), n)
 	if n.IsDir || !f.checksWrites(st) {

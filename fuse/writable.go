@@ -66,7 +66,8 @@ func (s *Session) openWritable() (err error) {
 	})
 	if err == nil {
 		s.conn, err = kernel.New(kernel.Config{
-			FS: statusFS{f.withDirectory(s), c.Status}, State: c.State, Buffers: c.Buffers, Stats: &s.stats.RequestStats,
+			FS:    statusFS{f.withDirectory(s), c.Status},
+			State: c.State, Buffers: c.Buffers, Stats: &s.stats.RequestStats,
 			Logger: c.Logger,
 			OnInit: s.onInit, Writable: true, Crashed: c.Crashed, ExternalMount: c.Mounter != nil,
 			HoldsKilled:   f.HoldsKilled,

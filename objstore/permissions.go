@@ -207,8 +207,8 @@ type FileStatus struct {
 
 // A RealLink is a symbolic link of the file system that holds a directory origin.
 type RealLink struct {
-	// Info describes the link as if it were a stored one. Its LinkTarget is relative, and empty unless the link leads to
-	// something below the prefix for which it was requested.
+	// Info describes the link as if it were a stored one. Its LinkTarget is relative, and empty unless the link leads
+	// to something below the prefix for which it was requested.
 	Info Info
 	// IsOutwardDir is set if the link leads to a directory outside the origin.
 	IsOutwardDir bool
@@ -227,7 +227,8 @@ type Inspector interface {
 	// CheckAccess returns [ErrPermission] unless u can reach key by its absolute path, and has the wanted permissions.
 	// A modified file counts as another.
 	CheckAccess(u User, key, version string, want uint32) error
-	// HasOtherNames reports whether a file has a second hard link, apart from the copies that Shardwell keeps in prefix.
+	// HasOtherNames reports whether a file has a second hard link, apart from the copies that Shardwell keeps in
+	// prefix.
 	HasOtherNames(prefix, key string) bool
 
 	// LinkNames returns the names of the real links in dir. stamp changes with the directory's entries. If it equals

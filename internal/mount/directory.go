@@ -46,8 +46,8 @@ func (m *Mount) directoryConfig() *fuse.Directory {
 	return d
 }
 
-// applyFilePermissions makes a mount of a directory origin obey the permissions there. Such an origin has no credentials
-// that could limit access. A tenant gets what [dir.TenantView] allows. Other mounts are unchanged.
+// applyFilePermissions makes a mount of a directory origin obey the permissions there. Such an origin has no
+// credentials that could limit access. A tenant gets what [dir.TenantView] allows. Other mounts are unchanged.
 func (m *Mount) applyFilePermissions(c *fuse.Config) {
 	if m.Bucket.Name != "" {
 		return

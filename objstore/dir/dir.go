@@ -4,8 +4,8 @@
 // A key is a path below the root, without empty, "." or ".." elements. Symbolic links are followed only within the
 // root. Listings report links that leave it in [objstore.Page.Skipped], and omit special files, which have no content.
 // A link that is created through a mount is stored as a regular file with the sticky bit, and this package never
-// follows it. A dangling link appears as such a stored link. An [Inspector] tells mounts about the other real links, and
-// about permissions.
+// follows it. A dangling link appears as such a stored link. An [Inspector] tells mounts about the other real links,
+// and about permissions.
 //
 // The size, modification time and inode number of a file are checked before and after each read.
 //
