@@ -263,9 +263,7 @@ func TestRealLinksOfADirectoryOrigin(t *testing.T) {
 				readlink best.pt chain again sub/up; cat best.pt chain absolute again/2 sub/up shared`
 			wantSameLines(t, "the tree", administrator.run(t, dir, look), administrator.run(t, origin, look))
 			administrator.run(t, dir, `if ls classes/cat || cat classes/cat/f; then exit 1; fi`)
-			if name != "peer" {
-				administrator.run(t, dir, `test -d classes/cat; test "$(find classes -maxdepth 1 -type d | wc -l)" = 2`)
-			}
+			administrator.run(t, dir, `test -d classes/cat; test "$(find classes -maxdepth 1 -type d | wc -l)" = 2`)
 			if len(flags) == 0 {
 				return
 			}

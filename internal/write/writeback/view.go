@@ -136,7 +136,7 @@ func (c *Client) listAll(ctx context.Context, req objstore.ListRequest) (objstor
 func overlayPage(v *journal.View, req objstore.ListRequest, stored objstore.Page) objstore.Page {
 	ops := v.PendingUnder(req.Prefix)
 	isFirst := req.Token == ""
-	page := objstore.Page{Next: stored.Next, Clock: stored.Clock}
+	page := objstore.Page{Next: stored.Next, Clock: stored.Clock, Skipped: stored.Skipped}
 	if v.LastKey != "" {
 		page.Next = restartToken
 	}
