@@ -327,7 +327,6 @@ func testLinksInURIs(w writeTest, uri, shared string) {
 		"mount --snapshot URI/last.pt URI/ EMPTY": "500/sub/model",
 		"refresh URI/last/sub":                    "500/sub",
 		"doctor URI/last":                         "500",
-		"plan MOUNT/ last/sub/model":              "500/sub/model",
 
 		"snapshot create EMPTY/v URI/last --origin-dir SHARED":      "500",
 		"snapshot create EMPTY/v URI/snapshots --origin-dir SHARED": "blobs/0",
@@ -343,8 +342,6 @@ func testLinksInURIs(w writeTest, uri, shared string) {
 		var r cluster.Result
 		var err error
 		switch args[0] {
-		case "plan":
-			r, err = n.Command(args...)
 		case "snapshot":
 			r.Stderr, err = trySnapshot(w.T, w.c, args[1:]...)
 		default:
@@ -353,6 +350,11 @@ func testLinksInURIs(w writeTest, uri, shared string) {
 		if err == nil || !strings.Contains(r.Stdout+r.Stderr, uri+target) {
 			w.Errorf("%s printed %q, %v", line, r.Stdout+r.Stderr, err)
 		}
+	}
+	_, err := n.Command("plan", expand("MOUNT/"), "last/sub/model")
+	w.ok(err)
+	if r, err := n.Command("plan", expand("MOUNT/")); !strings.Contains(r.Stdout, "next 500/sub/model") {
+		w.Errorf("the plan of a link is %q, %v", r.Stdout, err)
 	}
 	for _, line := range []string{"URI/", "URI/last URI/500", "URI/last.pt URI/500/sub/model", "URI/last.pt URI/5*/*/*"} {
 		_, err := n.Run(strings.Fields(expand("warm " + line))...)

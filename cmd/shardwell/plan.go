@@ -97,6 +97,9 @@ func runPlan(s streams, dir, rank string, shards []string, submit bool) error {
 		names = append(names, name)
 	}
 	if len(names) > 0 { // looking up every name would delay the job
+		if checkNoLink(dir, source, names[0]) != nil {
+			followLinks(dir, names)
+		}
 		if err := checkNoLink(dir, source, names[0]); err != nil {
 			return err
 		}
@@ -105,6 +108,21 @@ func runPlan(s streams, dir, rank string, shards []string, submit bool) error {
 		return planError(dir, err)
 	}
 	return nil
+}
+
+// followLinks replaces each name that leads to another file below dir with the name of that file. The mount knows an
+// open file only by that name.
+func followLinks(dir string, names []string) {
+	root, err := filepath.EvalSymlinks(dir)
+	if err != nil {
+		return
+	}
+	for i, name := range names {
+		target, _ := filepath.EvalSymlinks(filepath.Join(root, name)) // "" after an error, which the reader will get
+		if below, err := filepath.Rel(root, target); target != "" && err == nil && filepath.IsLocal(below) {
+			names[i] = below
+		}
+	}
 }
 
 // checkNoLink returns an error if name leads through a symbolic link, which prefetching does not follow. name is

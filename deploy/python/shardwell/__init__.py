@@ -211,12 +211,18 @@ def _label(rank: int | None = None) -> str:
 def _submit(urls: Iterable[_Shard], label: str) -> None:
     by_directory: dict[str, list[bytes]] = {}
     known: dict[str, str | None] = {}
+    has_links = None  # judged by the first file, because looking up every name would delay the job
     for url in itertools.islice(urls, _MAX_NAMES):
         try:
             path = _path(url)
             if path is None:
                 continue
             top = _mount_root(os.path.dirname(path), known)
+            if top is not None and has_links is None:
+                has_links = os.path.relpath(os.path.realpath(path), os.path.realpath(top)) != os.path.relpath(path, top)
+            if top is not None and has_links:  # the mount knows an open file by the name of the link's target
+                path = os.path.realpath(path)
+                top = _mount_root(os.path.dirname(path), known)
             if top is not None:
                 by_directory.setdefault(top, []).append(os.fsencode(os.path.relpath(path, top)))
         except TypeError, ValueError:

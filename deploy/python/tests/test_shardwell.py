@@ -105,6 +105,12 @@ class Submit(unittest.TestCase):
             patch.start()
             self.addCleanup(patch.stop)
 
+    def test_links_are_planned_as_their_targets(self):
+        for name in "ab":
+            os.symlink(f"../blob-{name}", f"{self.dir}/sub/{name}.tar")
+        shardwell.plan(self.dir + "/sub/{a,b}.tar", "r")
+        self.assertEqual(self.text(), "new r\nblob-a\nblob-b\n")
+
     def text(self, i=0):
         return self.calls[i][2].rstrip(b"\0").decode()
 
