@@ -63,35 +63,40 @@ class Loader:
         self._group = group
         self._connection: Ranks | None = None
         self._filler: list[Any] = []  # one batch, once there is one
-        self._has_weighed = False
-        self._start = _Start(0, self._source.nothing_used())
-        self._pass: _Pass | None = None
+        self._start = _Start(0, self._source.nothing_used())  # of the first pass
+        self._pass: _Pass | None = None  # the latest
+        self._weighed_in: _Pass | None = None  # the pass of the latest step that was weighed
 
     @property
     def epoch(self) -> int:
-        """The epoch that the next iteration continues or begins. It advances by itself at the end of each."""
+        """The current epoch, or the next if it has ended. After load_state_dict, it is the one to continue."""
         if self._source.selected_epoch is not None:
             return self._source.selected_epoch
-        return self._start.epoch + self._is_over()
+        if self._pass is None:
+            return self._start.epoch + self._start.is_complete
+        return self._pass.start.epoch + self._pass.has_ended
 
     def set_epoch(self, epoch: int) -> None:
-        """Select the epoch of the next iteration, and give up the rest of another one."""
+        """Select the epoch of the next iteration. Without this call, each iteration begins the next one."""
         self._source.selected_epoch = epoch
 
     def __iter__(self) -> Iterator[tuple[Any, _Weigh]]:
         current = self._begin()
         batches = self._source.batches(current.work)
-        while True:
-            batch = current.fetch(batches)
-            if current.handed == 0 and not self._filler:
-                self._keep_filler(batch)
-            if not current.steps.takes_place(current.handed, has_batch=bool(batch)):
-                break
-            current.handed += 1
-            current.has_fillers |= not batch
-            yield (batch or copy.deepcopy(self._filler))[0], _Weigh(self, current, current.handed, not batch)
-            if self._pass is not current:
-                raise RuntimeError("a later iteration or load_state_dict has replaced this iteration")
+        try:
+            while True:
+                batch = current.fetch(batches)
+                if current.handed == 0 and not self._filler:
+                    self._keep_filler(batch)
+                if not current.steps.takes_place(current.handed, has_batch=bool(batch)):
+                    break
+                current.handed += 1
+                current.has_fillers |= not batch
+                yield (batch or copy.deepcopy(self._filler))[0], _Weigh(self, current, current.handed, not batch)
+                if self._pass is not current:
+                    raise RuntimeError("a later iteration or load_state_dict has replaced this iteration")
+        finally:
+            current.is_closed = True
         self._ranks().decide("the end of an epoch", None, lambda reports: reports)
         current.has_ended = True
 
@@ -100,18 +105,25 @@ class Loader:
 
         Only the result on rank 0 has the whole state. It names no rank, worker, node or mount point.
         """
+        current = self._pass_in_training()
+        start = self._start if current is None else current.start
+        if current is self._pass and self._source.selected_epoch not in (None, start.epoch):
+            start = self._next_start()
+            current = None
+        used = None if current is None else current.used()
+        whole: dict[str, Any] = {}
 
         def summarize(reports: list[_Report]) -> list[dict[str, Any]]:
+            _check(reports, start)
             if not all(report.weighs for report in reports):
                 raise RuntimeError(f"cannot tell which batches were trained on: {_FORGOT}")
-            start = self._combine(reports, is_saving=True)
-            shared = {"epoch": start.epoch, "complete": self._source.is_complete(start.progress)}
-            text = json.dumps([_FORMAT, self._source.identity, start.epoch, self._source.encode(start.progress)])
+            progress = start.progress if used is None else self._source.merge(start.progress, _by_data_rank(reports))
+            text = json.dumps([_FORMAT, self._source.identity, start.epoch, self._source.encode(progress)])
             whole.update(progress=base64.b64encode(zlib.compress(text.encode())).decode())
-            return [shared] * len(reports)
+            return [{"epoch": start.epoch, "complete": self._source.is_complete(progress)}] * len(reports)
 
-        whole: dict[str, Any] = {}
-        return self._ranks().decide("state_dict", self._report(), summarize) | whole
+        weighs = current is None or current.is_tracked(loop_weighs=self._weighed_in is not None)
+        return self._ranks().decide("state_dict", self._report(start, weighs, used), summarize) | whole
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         """Continue from a result of state_dict. Rank 0 needs the one from rank 0, and the others may get any."""
@@ -121,6 +133,7 @@ class Loader:
         self._start = _Start(state["epoch"], progress, is_loaded=True, is_complete=state["complete"])
         self._source.selected_epoch = None
         self._pass = None
+        self._weighed_in = None
 
     def _decode(self, state: dict[str, Any]) -> Any:
         try:
@@ -147,61 +160,56 @@ class Loader:
             return Place(self._ranks().rank, self._ranks().size, has_replicas=False)
         return Place(self._group.rank(), self._group.size(), has_replicas=True)
 
-    def _is_over(self) -> bool:
-        return self._pass.has_ended if self._pass is not None else self._start.is_complete
+    def _report(self, start: _Start, weighs: bool, used: Update | None) -> _Report:
+        settings = {"epoch": start.epoch, "number of ranks": self._place().size} | self._source.settings
+        return _Report(self._place().rank, settings, self._source.batching, start.is_loaded, weighs, used)
 
-    def _report(self) -> _Report:
-        settings = {"epoch": self.epoch, "number of ranks": self._place().size} | self._source.settings
-        report = _Report(self._place().rank, settings, self._source.batching, self._start.is_loaded)
-        if self._pass is None:
-            return report
-        weighs = self._pass.handed == 0 or (self._has_weighed and not self._pass.lost_track)
-        return report._replace(used=self._pass.used(), weighs=weighs, had_fillers=self._pass.has_fillers)
+    def _pass_in_training(self) -> _Pass | None:
+        """Return the pass of the next step to train on. A loop that looks ahead may have begun a later one."""
+        current = self._weighed_in or self._pass
+        while current is not None and current.following is not None:
+            if current.has_ended and current.weighed < current.handed:
+                break
+            current = current.following
+        return current
 
-    def _combine(self, reports: list[_Report], is_saving: bool) -> _Start:
-        """Return where a new pass would start. This runs on rank 0."""
-        used = _by_data_rank(reports)
-        start = self._start
-        if start.progress is None or (not start.is_loaded and any(report.is_loaded for report in reports)):
-            raise ValueError("rank 0 must load the state that state_dict returned on rank 0")
-        if start.is_loaded and self.epoch not in (start.epoch, start.epoch + start.is_complete):
+    def _next_start(self) -> _Start:
+        """Return where an iteration would start now."""
+        previous = self._pass
+        selected = self._source.selected_epoch
+        if previous is not None and (previous.weighed > 0 or previous.has_ended):
+            return _Start(previous.start.epoch + 1 if selected is None else selected, self._source.nothing_used())
+        start = self._start if previous is None else previous.start  # a program that only peeks uses nothing up
+        following = start.epoch + start.is_complete
+        epoch = following if selected is None and previous is None else self.epoch
+        if start.is_loaded and epoch not in (start.epoch, following):
             raise ValueError(
-                f"the state continues with epoch {start.epoch + start.is_complete}, but set_epoch selected "
-                f"{self.epoch}; use loader.epoch, or call set_epoch before saving to give up the rest of an epoch"
+                f"the state continues with epoch {following}, but set_epoch selected {epoch}; use loader.epoch, "
+                "or call set_epoch before saving to give up the rest of an epoch"
             )
-        if is_saving:
-            # A loop that looks ahead ends the pass before it has trained on the last batches.
-            starts_fresh = self._source.selected_epoch is not None and self.epoch != start.epoch
-        else:
-            starts_fresh = self.epoch != start.epoch or (self._pass is not None and self._pass.has_ended)
-        if starts_fresh:
-            return _Start(self.epoch, self._source.nothing_used())
-        if self._pass is None:
-            return start
-        if not all(report.weighs for report in reports):
-            return start  # a loop has only looked at some batches
-        return _Start(start.epoch, self._source.merge(start.progress, used))
+        return start if epoch == start.epoch else _Start(epoch, self._source.nothing_used())
 
     def _begin(self) -> _Pass:
         """Agree on what is left of the epoch, and on who reads it."""
         previous = self._pass
+        start = self._next_start()
 
         def agree(reports: list[_Report]) -> list[None]:
-            if any(report.had_fillers and not report.weighs for report in reports):
+            _check(reports, start)
+            if not all(report.weighs for report in reports):
                 raise RuntimeError(f"the last epoch had fillers that repeat samples: {_FORGOT}")
-            self._start = self._combine(reports, is_saving=False)
             return [None] * len(reports)
 
         ranks = self._ranks()
-        epoch = self.epoch
-        ranks.decide("the start of an epoch", self._report(), agree)
-        self._start = _Start(epoch, self._start.progress)
-        self._source.selected_epoch = None
-        self._pass = None
+        ignored_fillers = previous is not None and previous.has_ended and previous.has_fillers and not self._weighed_in
+        ranks.decide("the start of an epoch", self._report(start, not ignored_fillers, None), agree)
         if previous is not None and ranks.rank == 0:
             previous.steps.delete()
-        work, used = self._source.deal(ranks, self._place(), epoch, self._start.progress)
-        self._pass = _Pass(work, used, ranks.steps())
+        work, used = self._source.deal(ranks, self._place(), start.epoch, start.progress)
+        self._source.selected_epoch = None
+        self._pass = _Pass(start, work, used, ranks.steps())
+        if previous is not None:
+            previous.following = self._pass
         return self._pass
 
     def _keep_filler(self, batch: list[Any]) -> None:
@@ -219,11 +227,11 @@ class Loader:
 
 @dataclasses.dataclass(frozen=True)
 class _Start:
-    """Where the current or next pass starts."""
+    """Where a pass starts."""
 
     epoch: int
     progress: Any  # what earlier passes have used of the epoch; valid only on rank 0
-    is_loaded: bool = False  # it comes from load_state_dict, and no pass has started since
+    is_loaded: bool = False  # it comes from load_state_dict
     is_complete: bool = False
 
 
@@ -234,13 +242,12 @@ class _Report(NamedTuple):
     settings: dict[str, Any]  # equal in all processes
     batching: Any  # equal in the processes of one rank
     is_loaded: bool
-    used: Update | None = None
-    weighs: bool = True  # the loop calls weigh, so that used is right
-    had_fillers: bool = False
+    weighs: bool  # the loop calls weigh where that matters
+    used: Update | None
 
 
-def _by_data_rank(reports: list[_Report]) -> list[Any]:
-    """Check that the processes agree, and return what each data-parallel rank has used."""
+def _check(reports: list[_Report], start: _Start) -> None:
+    """Raise an error unless the processes agree. start is that of rank 0."""
     first: dict[int, _Report] = {}
     for process, report in enumerate(reports):
         for name, value in reports[0].settings.items():
@@ -252,20 +259,29 @@ def _by_data_rank(reports: list[_Report]) -> list[Any]:
                 f"rank {process} has other batches than another process of data-parallel rank {report.rank}; "
                 "they need the same batch_size and num_workers, and must weigh the same steps"
             )
-    return [first[rank].used for rank in range(len(first))]
+    if start.progress is None or (not start.is_loaded and any(report.is_loaded for report in reports)):
+        raise ValueError("rank 0 must load the state that state_dict returned on rank 0")
+
+
+def _by_data_rank(reports: list[_Report]) -> list[Any]:
+    used = {report.rank: report.used for report in reports}
+    return [used[rank] for rank in range(len(used))]
 
 
 class _Pass:
     """One iteration over a loader."""
 
-    def __init__(self, work: Any, used: Update, steps: Steps) -> None:
+    def __init__(self, start: _Start, work: Any, used: Update, steps: Steps) -> None:
+        self.start = start
+        self.following: _Pass | None = None
         self.work = work
         self.steps = steps
         self.handed = 0  # steps that the loop has received
         self.weighed = 0  # steps that it has trained on
         self.has_fillers = False
-        self.has_ended = False
-        self.lost_track = False
+        self.has_ended = False  # all steps have been handed out
+        self.is_closed = False  # no more will be
+        self._lost_track = False
         self._used = used
         self._pending: collections.deque[tuple[int, Update]] = collections.deque()  # each with the steps that it needs
 
@@ -274,12 +290,17 @@ class _Pass:
         self.used()
         if len(self._pending) > _MAX_UNWEIGHED:
             self._pending.clear()
-            self.lost_track = True
+            self._lost_track = True
         for batch, update in batches:
             self._pending.append((self.handed + len(batch), update))
             if batch:
                 return batch
         return []
+
+    def is_tracked(self, loop_weighs: bool) -> bool:
+        """Report whether the result of used says what the loop has trained on."""
+        has_only_peeked = self.is_closed and self.handed == 1
+        return not self._lost_track and (loop_weighs or self.handed == 0 or has_only_peeked)
 
     def used(self) -> Update:
         """Return what the weighed steps have used."""
@@ -298,6 +319,7 @@ class _Weigh:
         self._is_filler = is_filler
 
     def __call__(self, value: Any) -> Any:
-        self._loader._has_weighed = True
-        self._pass.weighed = max(self._pass.weighed, self._step)
+        if self._step > self._pass.weighed:
+            self._pass.weighed = self._step
+            self._loader._weighed_in = self._pass
         return value * 0 if self._is_filler else value

@@ -7,6 +7,7 @@ used samples. What waited in a buffer is therefore read again, and need not be s
 
 import base64
 import collections
+import dataclasses
 import inspect
 import io
 import itertools
@@ -40,7 +41,24 @@ class Part(NamedTuple):
 
 
 type Held = list[list[Any]]  # the list of each shardwell.stage in one worker
-type _Item = tuple[int, int, Any]  # shard, position and value
+
+
+@dataclasses.dataclass(slots=True)
+class _Shard:
+    """A Part that is being changed."""
+
+    index: int
+    read: int = 0
+    checksum: int = 0
+    used: int = 0
+    has_ended: bool = False  # all samples have been read
+
+    def part(self) -> Part:
+        is_finished = self.has_ended and self.used.bit_count() == self.read
+        return Part(self.read, self.checksum, ALL if is_finished else self.used)
+
+
+type _Item = tuple[_Shard, int, Any]  # shard, position and value
 
 # Replaces the value of a used sample. It passes through the shuffles, so that the others keep their order.
 _USED = object()
@@ -70,9 +88,10 @@ class Reader:
         self._layout = layout
         self._shards = shards
         self._label = label
-        self._ended: set[int] = set()  # unfinished shards that have been read to their end
-        self.parts: dict[int, Part] = {}
-        self.changed: set[int] = set()  # keys of parts; the caller clears it
+        self._changed: dict[int, _Shard] = {}
+        self._unfinished = {shard for shard, _ in shards}  # as far as the caller has been told
+        self._has_finished = False
+        self.before: dict[int, Part] = {}  # the caller sets it to resume
         self.held: Held = [[] for s in layout.finishing if isinstance(s, _stages.stage)]
         # By shard and index in layout.mixing, a bit for each sample that the stage has dropped.
         self.dropped: dict[int, dict[int, int]] = collections.defaultdict(dict)
@@ -108,30 +127,33 @@ class Reader:
 
     def finish(self) -> None:
         """Record that the pass is over, although a handler may have stopped it early."""
-        for shard, _ in self._shards:
-            self._set(shard, self._part(shard)._replace(used=ALL))
+        self._has_finished = True
         self.held = [[] for _ in self.held]
 
-    def _part(self, shard: int) -> Part:
-        return self.parts.get(shard) or Part()
+    def changes(self) -> dict[int, Part]:
+        """Return the progress in the shards that have been read or used since the last call."""
+        parts = {index: shard.part() for index, shard in self._changed.items()}
+        self._changed.clear()
+        self._unfinished -= {index for index, part in parts.items() if part.used == ALL}
+        if self._has_finished:
+            parts |= {index: Part(used=ALL) for index in self._unfinished if self._before(index).used != ALL}
+            self._unfinished.clear()
+        return parts
 
-    def _set(self, shard: int, part: Part) -> None:
-        if shard in self._ended and part.used.bit_count() == part.read:
-            self._ended.remove(shard)
-            part = part._replace(used=ALL)
-        self.parts[shard] = part
-        self.changed.add(shard)
+    def _before(self, index: int) -> Part:
+        return self.before.get(index, Part())
 
-    def _use(self, shard: int, position: int) -> None:
-        read, checksum, used = self.parts[shard]
-        self._set(shard, Part(read, checksum, used | 1 << position))
+    def _use(self, shard: _Shard, position: int) -> None:
+        shard.used |= 1 << position
+        self._changed[shard.index] = shard
 
     def _read(self) -> Iterator[_Item]:
-        unfinished = [{"url": url} for shard, url in self._shards if self._part(shard).used != ALL]
+        unfinished = [{"url": url} for index, url in self._shards if self._before(index).used != ALL]
         planned = _ahead(unfinished, self._label)
-        for shard, url in self._shards:
-            if self._part(shard).used == ALL:
-                yield from ((shard, position, _USED) for position in range(self._part(shard).read))
+        for index, url in self._shards:
+            shard = _Shard(index, *self._before(index))
+            if shard.used == ALL:
+                yield from ((shard, position, _USED) for position in range(shard.read))
                 continue
             # A handler such as wds.warn_and_stop ends the pass by not asking for another shard.
             source = (entry for entry in [dict(next(planned))])
@@ -142,29 +164,28 @@ class Reader:
             if inspect.getgeneratorstate(source) != inspect.GEN_CLOSED:
                 return
 
-    def _number(self, shard: int, url: str, samples: Iterator[Any]) -> Iterator[_Item]:
+    def _number(self, shard: _Shard, url: str, samples: Iterator[Any]) -> Iterator[_Item]:
         """Yield the samples of one shard, and check that those read before a restart are still the same."""
-        before = self._part(shard)
-        read = 0
+        before = self._before(shard.index)
+        is_same = before.read == 0
         checksum = 0
         # Looking one sample ahead lets the shard finish as soon as its last sample is used.
         pairs: Iterator[tuple[Any, Any]] = itertools.pairwise(itertools.chain(samples, [None]))
-        for sample, following in pairs:
-            position = read
-            read += 1
+        for position, (sample, following) in enumerate(pairs):
             checksum = zlib.crc32(str(sample["__key__"]).encode(errors="replace"), checksum)
-            if read == before.read and checksum != before.checksum:
-                read = 0
-                break
-            if following is None and read >= before.read:
-                self._ended.add(shard)
-            if read >= before.read:
-                self._set(shard, Part(read, checksum, self._part(shard).used))
+            if position + 1 >= before.read:
+                is_same = is_same or checksum == before.checksum
+                if not is_same:
+                    break
+                shard.read = position + 1
+                shard.checksum = checksum
+                shard.has_ended = following is None
+                self._changed[shard.index] = shard
             yield shard, position, _USED if before.used >> position & 1 else sample
-        if read < before.read:
+        if not is_same:
             raise ValueError(f"{url} has changed since the loader's state was saved")
-        if read == 0:
-            self._set(shard, Part(used=ALL))
+        shard.has_ended = True
+        self._changed[shard.index] = shard
 
     def _apply(self, number: int, stage: Any, items: Iterator[_Item]) -> Iterator[_Item]:
         """Run a stage that yields at most one value for each input, and record which inputs it drops."""
@@ -173,7 +194,7 @@ class Reader:
 
         def bypass(item: _Item) -> None:
             shard, position, _ = item
-            if not self.dropped.get(shard, {}).get(number, 0) >> position & 1:
+            if not self.dropped.get(shard.index, {}).get(number, 0) >> position & 1:
                 waiting.append(item)
 
         def feed() -> Iterator[Any]:
@@ -184,7 +205,8 @@ class Reader:
                 yield value
                 if current is not given:
                     continue  # the stage has yielded a result, and the loop below has chosen the next input
-                self.dropped[shard][number] = self.dropped[shard].get(number, 0) | 1 << position
+                dropped = self.dropped[shard.index]
+                dropped[number] = dropped.get(number, 0) | 1 << position
                 self._use(shard, position)
                 while (current := next(items, None)) is not None and current[2] is _USED:
                     bypass(current)

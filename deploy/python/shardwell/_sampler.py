@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, Self
 import torch
 import torch.distributed as dist
 
-from . import _fingerprint, _Path, plan
+from . import _fingerprint, _Path, _torchdata, plan
 from ._ranks import Ranks
 from ._source import Options, Place, Update
 
@@ -17,7 +17,7 @@ from ._source import Options, Place, Update
 _PLAN_FILES = 8192
 
 
-class Sampler(torch.utils.data.Sampler):
+class Sampler(torch.utils.data.DistributedSampler):  # or Lightning would split its indexes again
     """A DistributedSampler that tells the mount which files this rank will read.
 
     paths has the file of each index. It defaults to those in dataset.samples, as ImageFolder has them. The other
@@ -44,6 +44,7 @@ class Sampler(torch.utils.data.Sampler):
             paths = [sample[0] if isinstance(sample, (tuple, list)) else sample for sample in dataset.samples]
         if len(paths) != len(dataset):
             raise ValueError(f"the dataset has {len(dataset)} samples, but there are {len(paths)} paths")
+        self.dataset = dataset
         self.paths = [os.fsdecode(path) for path in paths]
         self.shuffle = shuffle
         self.seed = seed
@@ -70,6 +71,14 @@ class Sampler(torch.utils.data.Sampler):
         if not 0 <= rank < ranks:
             raise ValueError(f"rank {rank} is not one of {ranks} replicas")
         return rank, ranks
+
+    @property
+    def rank(self) -> int:
+        return self.place()[0]
+
+    @property
+    def num_replicas(self) -> int:
+        return self.place()[1]
 
     def order(self, epoch: int) -> Any:
         """Return a tensor of all indexes in the order of an epoch."""
@@ -99,6 +108,7 @@ class _Indexes:
         self._rest: Iterator[int] | None = None
         self._count = 0
         self._saved: dict[str, Any] | None = None
+        self._is_discarded = False  # the loader has loaded an epoch that has ended
 
     def __iter__(self) -> Self:
         return self
@@ -116,22 +126,21 @@ class _Indexes:
     def _start(self) -> Iterator[int]:
         sampler = self._sampler
         saved = self._saved
-        if saved is not None and saved["left"] == 0:
-            return iter(())
-        if saved is not None and saved["setup"] != self._setup():
+        if saved is not None and self._count > 0 and saved["setup"] != self._setup() and not self._is_discarded:
             raise ValueError(f"the state is for {saved['setup']}, not {self._setup()}; see shardwell.Loader")
         self._saved = None
         rank, ranks = sampler.place()
-        positions = torch.arange(rank + self._count * ranks, len(sampler) * ranks + rank, ranks, device="cpu")
+        positions = torch.arange(len(sampler), device="cpu")[self._count :] * ranks + rank
         indexes = sampler.order(sampler.epoch)[positions % max(1, len(sampler.paths))]
         return sampler.planned(indexes.tolist(), rank)
 
     def state_dict(self) -> dict[str, Any]:
-        return self._saved or {"setup": self._setup(), "count": self._count, "left": len(self._sampler) - self._count}
+        return self._saved or {"setup": self._setup(), "count": self._count}
 
     def load_state_dict(self, state: dict[str, Any]) -> None:
         self._saved = state
         self._count = state["count"]
+        self._is_discarded = _torchdata.loads_ended_epoch()
         self._rest = None
 
 
@@ -165,7 +174,6 @@ class IndexSource:
         self._sampler = sampler
         self._indexes = _Planned(sampler)
         self._loader: Any = None
-        self._checksum = 0
         self.identity = sampler.identity
         self.settings = {"data": self.identity, "batch size": options.batch_size}
         self.batching = options.batching()
@@ -189,7 +197,7 @@ class IndexSource:
         total = sum(counts)
         if counts != [len(range(rank, total, len(counts))) for rank in range(len(counts))]:
             raise ValueError("the ranks have not weighed the same steps")
-        return Progress(progress.count_used + total, self._checksum)
+        return Progress(progress.count_used + total, used[0]["checksum"])
 
     def encode(self, progress: Progress) -> Any:
         return progress
@@ -202,15 +210,15 @@ class IndexSource:
             raise ValueError("pass the data-parallel group to shardwell.Loader, instead of a rank to its sampler")
         progress = ranks.decide("the choice of files", None, lambda reports: [progress] * len(reports))
         order = self._sampler.order(epoch)
-        self._checksum = int((order[:1024] * torch.arange(len(order[:1024]), device="cpu")).sum())
-        if progress.count_used and progress.checksum != self._checksum:
+        checksum = int((order[:1024] * torch.arange(len(order[:1024]), device="cpu")).sum())
+        if progress.count_used and progress.checksum != checksum:
             raise ValueError("this version of torch shuffles differently from the one that saved the state")
         rest = order[progress.count_used :]
         share = rest[place.rank :: place.size].tolist()
         batch_size, _, drop_last = self.batching
         # With drop_last, all ranks drop the same step, so that the used indexes stay a prefix of the order.
         kept = len(rest) // (batch_size * place.size) * batch_size if drop_last and batch_size else len(share)
-        return _Work(place, ranks.rank, epoch, share[:kept], len(share)), {"count": 0}
+        return _Work(place, ranks.rank, epoch, share[:kept], len(share)), {"count": 0, "checksum": checksum}
 
     def batches(self, work: _Work) -> Iterator[tuple[list[Any], Update]]:
         batch_size = self._options.batch_size

@@ -57,8 +57,9 @@ class ShardSource:
         self._shards: _Shards = dataset.pipeline[0]
         self._seed = seed
         self._local = local
-        self._workers = _Workers(layout, self._shards.urls, options)
-        self.identity = f"{len(self._shards.urls)} shards named {self._shards.fingerprint}"
+        self._urls = self._shards.urls()
+        self._workers = _Workers(layout, self._urls, options)
+        self.identity = self._shards.describe()
         self.settings = {"data": self.identity, "shuffle": self._shards.shuffle, "seed": seed, "option local": local}
         self.batching = options.batching()
 
@@ -75,7 +76,7 @@ class ShardSource:
 
     def is_complete(self, progress: Progress) -> bool:
         finished = sum(part.used == ALL for part in progress.parts.values())
-        return finished == len(self._shards.urls) and not progress.held
+        return finished == len(self._urls) and not progress.held
 
     def merge(self, progress: Progress, used: list[Update]) -> Progress:
         parts = dict(progress.parts)
@@ -100,9 +101,11 @@ class ShardSource:
         return Progress(parts, decode_held(value["held"]) if value["held"] else [])
 
     def deal(self, ranks: Ranks, place: Place, epoch: int, progress: Progress) -> tuple[_Work, Update]:
+        if self._shards.urls() != self._urls:
+            raise ValueError("the list of shards has changed; make a new shardwell.Loader")
         # Each shard is looked up by one process, and rank 0 alone decides. Mounts that disagree about the members
         # therefore cost only locality.
-        urls = self._shards.urls
+        urls = self._urls
         node = _placement.node_of(urls[0]) if self._local else ""
         trades = ranks.decide("the choice of nodes", node, lambda nodes: [len(set(nodes)) > 1] * len(nodes))
         owners = _placement.owners_of(urls[ranks.rank :: ranks.size]) if trades else []
@@ -122,7 +125,7 @@ class ShardSource:
         """Return the unfinished shards of each data-parallel rank, in order."""
         first_nodes = {survey.rank: survey.node for survey in reversed(surveys)}
         nodes = [first_nodes[rank] for rank in range(size)]
-        owners: list[list[str]] = [[]] * len(self._shards.urls)
+        owners: list[list[str]] = [[]] * len(self._urls)
         for process, survey in enumerate(surveys):
             if survey.owners:
                 owners[process :: len(surveys)] = survey.owners
@@ -230,13 +233,12 @@ class _Share(torch.utils.data.IterableDataset):
         worker, workers = (info.id, info.num_workers) if info else (0, 1)
         shards = work.shards[worker::workers]
         reader = Reader(self.layout, [(shard, self.urls[shard]) for shard, _ in shards], _label(work.label))
-        reader.parts.update(shards)
+        reader.before.update(shards)
         for held in work.held[worker::workers]:
             reader.hold(held)
 
         def update() -> bytes:
-            changes: Update = {shard: reader.parts[shard] for shard in reader.changed}
-            reader.changed.clear()
+            changes: Update = reader.changes()
             return pickle.dumps(changes | {_held_key(worker): pickle.dumps([reader.held])})
 
         seeds = [

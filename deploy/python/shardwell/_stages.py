@@ -1,5 +1,7 @@
 """What Shardwell knows about the stages of a WebDataset pipeline."""
 
+import bisect
+import collections
 import dataclasses
 import functools
 import itertools
@@ -51,6 +53,11 @@ def seed_of(stage: Any) -> Any:
     return _shuffle_settings(stage).get("seed")
 
 
+def generator_of(stage: Any) -> Any:
+    """Return the random number generator that the program has given to a shuffle, or None."""
+    return _shuffle_settings(stage).get("rng") if is_buffer_shuffle(stage) else None
+
+
 def with_seed(stage: Any, seed: int | str) -> Any:
     """Return a shuffle like stage that uses seed."""
     return wds.shuffle(**_shuffle_settings(stage) | {"seed": None, "rng": random.Random(seed)})
@@ -62,6 +69,16 @@ def _shuffle_settings(stage: Any) -> dict[str, Any]:
     named = stage.keywords if isinstance(stage, functools.partial) else getattr(stage, "kw", {})
     positional = zip(("bufsize", "initial", "rng", "seed"), getattr(stage, "args", ()), strict=False)
     return {**dict(positional), **named}
+
+
+def indexes_in(urls: list[str], chosen: Iterable[str]) -> list[int]:
+    """Return the index of each chosen URL in the sorted list urls. A repeated URL gets a new index each time."""
+    repeats: collections.Counter[str] = collections.Counter()
+    indexes = []
+    for url in chosen:
+        indexes.append(bisect.bisect_left(urls, url) + repeats[url])
+        repeats[url] += 1
+    return indexes
 
 
 @dataclasses.dataclass(frozen=True)
@@ -110,7 +127,9 @@ class Layout:
         shards, *stages = dataset.pipeline
         if dataset.repetitions != 1:
             raise UnresumableError("it uses with_epoch or repeat")
-        if not shards.is_plain():
+        if not getattr(dataset, "runs_plainly", False):
+            raise UnresumableError("its class has its own way to run the stages")
+        if not shards.is_plain() or type(shards.source).__iter__ is not wds.SimpleShardList.__iter__:
             raise UnresumableError("it resamples its shards, or chooses them with a custom stage")
         end = next((i + 1 for i, s in enumerate(stages) if function(s) in _GROUPERS), 0)
         if end == 0 or any(function(s) is not wds.tariterators.tar_file_expander for s in stages[1 : end - 1]):

@@ -4,59 +4,48 @@ That loader may save a worker's state less often than it delivers batches, and t
 restart. A resumed worker must therefore continue in the same order, so its state includes its shards and seeds.
 """
 
-import inspect
+import functools
 import itertools
 import json
 import os
+import random
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from types import FrameType
 from typing import Any, Self
 
 import webdataset as wds
 
-from . import _stages
+from . import _stages, _torchdata
 from ._reader import ALL, Part, Reader, decode_held, encode_held
 
 _FORMAT = 1
+_OBSERVED_FIELDS = 4  # of a tuple or list, which may be a long sequence of tokens
 _ADVICE = "save one state for each rank, or use shardwell.Loader, which resumes with any number of ranks and workers"
 
 
-def iterate(dataset: Any) -> Iterator[Any]:
-    """Return the iterator of a result of shardwell.prefetch. Its __iter__ must call this directly."""
+def iterate(dataset: Any, plain: Callable[[], Iterator[Any]], caller: FrameType | None) -> Iterator[Any]:
+    """Return the iterator of a result of shardwell.prefetch. plain returns the one that its class would."""
     shards = dataset.pipeline[0]
-    plain: Iterator[Any] = wds.DataPipeline.__iter__(dataset)
     if shards.is_random():
-        return plain  # no sample is promised, so there is nothing to resume
-    state = _state_being_loaded()
+        return plain()  # no sample is promised, so there is nothing to resume
+    state = _torchdata.fetcher_state(caller)
     if state is None or state["dataset_iter_state"] is not None:
-        return _Iterator(dataset)
-    # The state has only a number of batches. StatefulDataLoader discards as many, but only from a plain iterator.
+        return _Iterator(dataset, plain)
+    # The state has only a number of batches. StatefulDataLoader discards as many from a plain iterator, but would let
+    # ours start the epoch again.
     if not state["fetcher_ended"] and any(map(_stages.is_unseeded, [*shards.stages, *dataset.pipeline])):
         raise ValueError("the state does not say which samples were used, and the pipeline shuffles without a seed")
-    return plain
-
-
-def _state_being_loaded() -> dict[str, Any] | None:
-    """Return the state that StatefulDataLoader is about to load into the new iterator, if it is the caller.
-
-    If that state has no entry for the iterator, the loader starts the epoch again and tells nobody. Its stack frame is
-    the only place where that shows.
-    """
-    frame = inspect.currentframe()
-    for _ in ("iterate", "__iter__", "the fetcher's __init__", "create_fetcher", "its caller"):
-        frame = frame and frame.f_back
-    if frame is None or not frame.f_globals.get("__name__", "").startswith("torchdata."):
-        return None
-    state = frame.f_locals.get("state_dict") or frame.f_locals.get("worker_state") or {}
-    fetcher: dict[str, Any] | None = state.get("fetcher_state")
-    return fetcher
+    return plain()
 
 
 class _Iterator:
     """One worker's pass. It starts at the first call that needs it, so that an unused iterator costs nothing."""
 
-    def __init__(self, dataset: Any) -> None:
+    def __init__(self, dataset: Any, plain: Callable[[], Iterator[Any]]) -> None:
         self._dataset = dataset
+        self._plain = plain
+        self._is_discarded = False  # the loader has loaded an epoch that has ended
         self._shards = dataset.pipeline[0]
         self._saved: dict[str, str] | None = None
         self._pass: _Tracked | _Replayed | None = None
@@ -86,6 +75,7 @@ class _Iterator:
         # The checks wait for the first value, because StatefulDataLoader also loads, and then discards, a past epoch.
         self._saved = state
         self._values = None
+        self._is_discarded = self._shards.loads_ended_epoch or _torchdata.loads_ended_epoch()
 
     def _start(self) -> Iterator[Any]:
         saved = self._saved
@@ -93,13 +83,15 @@ class _Iterator:
             if self._pass is None or self._setup["epoch"] != int(self._shards.epoch):
                 return self._prepare(None).values()
             return self._pass.values()
-        resumed = self._prepare(json.loads(saved["setup"]))
-        resumed.load(saved)
-        # After the end of an epoch, the loader may repeat and discard its last batches before it begins the next.
+        setup = json.loads(saved["setup"])
         epoch = int(self._shards.epoch)
-        has_ended = epoch == self._setup["epoch"] + 1 and resumed.may_have_ended()
-        if epoch != self._setup["epoch"] and not has_ended:
-            raise ValueError(f"the state is from epoch {self._setup['epoch']}, but set_epoch selected epoch {epoch}")
+        # The loader may repeat the last batches of an epoch that has ended, before it begins the next.
+        if self._shards.is_numbered and epoch != setup["epoch"] and not self._is_discarded:
+            if saved["finished"] or saved["current"]:
+                raise ValueError(f"the state is from epoch {setup['epoch']}, but set_epoch selected epoch {epoch}")
+            setup = None
+        resumed = self._prepare(setup)
+        resumed.load(saved)
         self._saved = None
         return resumed.values()
 
@@ -114,7 +106,7 @@ class _Iterator:
         fixed = {
             "format": _FORMAT,
             "reader": f"worker {worker} of {workers} in rank {rank} of {ranks}",
-            "list of shards": self._shards.fingerprint,
+            "list of shards": self._shards.describe() if layout else "",
             "kind of pipeline": "replayed" if layout is None else f"{len(layout.mixing)} mixing stages",
         }
         for name, value in fixed.items():
@@ -124,7 +116,7 @@ class _Iterator:
 
         self._setup = saved or fixed | {"epoch": int(self._shards.epoch), "seed": self._shards.sample_seed()}
         if layout is None:
-            self._pass = _Replayed(self._dataset, self._setup["seed"])
+            self._pass = _Replayed(self._dataset, self._plain, self._setup)
         else:
             self._pass = _Tracked(self._shards, layout, self._setup)
         self._setup_text = json.dumps(self._setup)
@@ -136,33 +128,36 @@ class _Tracked:
 
     def __init__(self, shards: Any, layout: _stages.Layout, setup: dict[str, Any]) -> None:
         """Add this worker's shards and seeds to setup, unless it has them."""
+        urls = shards.urls()
+        generators = [rng for rng in map(_stages.generator_of, layout.mixing) if type(rng) is random.Random]
         if "order" not in setup:
-            setup["order"] = shards.indexes_of(shard["url"] for shard in shards.split())
+            setup["order"] = _stages.indexes_in(urls, (shard["url"] for shard in shards.split(setup["epoch"])))
             setup["seeds"] = [_next_seed(stage, f"{setup['seed']}/{i}") for i, stage in enumerate(layout.mixing)]
-        self._order = setup["order"]
+            setup["generators"] = [rng.getstate() for rng in generators]
+        for rng, (version, words, gauss) in zip(generators, setup["generators"], strict=True):
+            rng.setstate((version, tuple(words), gauss))
         self._seeds = setup["seeds"]
-        self._reader = Reader(layout, [(shard, shards.urls[shard]) for shard in self._order], shards.label())
+        self._reader = Reader(layout, [(shard, urls[shard]) for shard in setup["order"]], shards.label())
         # The loader sends a string to its main process only if it has changed, so finished shards have their own.
         self._finished = ""
         self._begun: dict[int, str] = {}
 
     def values(self) -> Iterator[Any]:
-        yield from self._reader.values(self._seeds, may_be_empty=False)
-        self._reader.finish()
-
-    def may_have_ended(self) -> bool:
-        return len(self._reader.parts) == len(self._order)
+        return self._reader.values(self._seeds, may_be_empty=False)
 
     def state(self) -> dict[str, str]:
         reader = self._reader
-        for shard in sorted(reader.changed):
-            dropped = [[stage, hex(bits)] for stage, bits in reader.dropped.get(shard, {}).items()]
-            self._begun[shard] = json.dumps([shard, reader.parts[shard].encode(), dropped]) + "\n"
-            if reader.parts[shard].used == ALL:
-                self._finished += self._begun.pop(shard)
-        reader.changed.clear()
+        self._note(reader.changes())
         held = encode_held(reader.held) if any(reader.held) else ""
-        return {"finished": self._finished, "current": held + "\n" + "".join(self._begun.values())}
+        current = "".join(self._begun.values())
+        return {"finished": self._finished, "current": f"{held}\n{current}" if held or current else ""}
+
+    def _note(self, parts: dict[int, Part]) -> None:
+        for shard, part in parts.items():
+            dropped = [[stage, hex(bits)] for stage, bits in self._reader.dropped.get(shard, {}).items()]
+            self._begun[shard] = json.dumps([shard, part.encode(), dropped]) + "\n"
+            if part.used == ALL:
+                self._finished += self._begun.pop(shard)
 
     def load(self, state: dict[str, str]) -> None:
         reader = self._reader
@@ -170,9 +165,9 @@ class _Tracked:
         if held:
             reader.hold(decode_held(held))
         for shard, part, dropped in map(json.loads, (state["finished"] + begun).splitlines()):
-            reader.parts[shard] = Part.decode(part)
+            reader.before[shard] = Part.decode(part)
             reader.dropped[shard] = {stage: int(bits, 16) for stage, bits in dropped}
-            reader.changed.add(shard)
+        self._note(reader.before)
 
 
 def _next_seed(stage: Any, default: str) -> int | str | None:
@@ -186,40 +181,56 @@ def _next_seed(stage: Any, default: str) -> int | str | None:
 class _Replayed:
     """A pass through unknown stages. It resumes by running again, and checks that the samples took the same way."""
 
-    def __init__(self, dataset: Any, seed: str) -> None:
-        self._dataset = dataset.compose()
-        self._dataset.pipeline = []
-        for i, stage in enumerate(dataset.pipeline):
-            seeded = _stages.with_seed(stage, f"{seed}/{i}") if _stages.is_unseeded(stage) else stage
-            self._dataset.pipeline += [seeded, self._observe]
-        self._count = 0
+    def __init__(self, dataset: Any, plain: Callable[[], Iterator[Any]], setup: dict[str, Any]) -> None:
+        self._dataset = dataset
+        self._plain = plain
+        shards, *stages = dataset.pipeline
+        self._stages = [functools.partial(shards.planned, setup["epoch"]), self._observe]
+        for i, stage in enumerate(stages):
+            seeded = _stages.with_seed(stage, f"{setup['seed']}/{i}") if _stages.is_unseeded(stage) else stage
+            self._stages += [seeded, self._observe]
         self._checksum = 0
-        self._saved = (0, 0)
+        self._saved = (0, 0)  # the number of values, and the checksum after them
 
     def _observe(self, values: Iterator[Any]) -> Iterator[Any]:
         for value in values:
             if isinstance(value, dict):
-                name = value.get("__key__", value.get("url"))
-                if isinstance(name, str):
-                    self._checksum = zlib.crc32(os.path.basename(name).encode(errors="replace"), self._checksum)
+                names = [value.get("__key__", value.get("url"))]
+            else:
+                names = list(value[:_OBSERVED_FIELDS]) if isinstance(value, (tuple, list)) else [value]
+            for name in names:
+                if isinstance(name, (str, int)):  # a path must not depend on the mount point
+                    self._checksum = zlib.crc32(os.path.basename(str(name)).encode(errors="replace"), self._checksum)
+            yield value
+
+    def _run(self) -> Iterator[Any]:
+        """Iterate in the way of the dataset's class, which may keep its own state. Only it sees our stages."""
+        values = None
+        while True:
+            original = self._dataset.pipeline
+            self._dataset.pipeline = self._stages
+            try:
+                values = self._plain() if values is None else values
+                value = next(values)
+            except StopIteration:
+                return
+            finally:
+                self._dataset.pipeline = original
             yield value
 
     def values(self) -> Iterator[Any]:
-        values = wds.DataPipeline.__iter__(self._dataset)
-        self._count = sum(1 for _ in itertools.islice(values, self._saved[0]))
-        if (self._count, self._checksum) != self._saved:
+        values = self._run()
+        count = sum(1 for _ in itertools.islice(values, self._saved[0]))
+        if (count, self._checksum) != self._saved:
             raise ValueError("cannot resume, because the pipeline now yields other samples; seed all of its stages")
         for value in values:
-            self._count += 1
-            self._saved = (self._count, self._checksum)
+            count += 1
+            self._saved = (count, self._checksum)
             yield value
 
-    def may_have_ended(self) -> bool:
-        return False
-
     def state(self) -> dict[str, str]:
-        return {"current": json.dumps(self._saved)}
+        return {"current": json.dumps(self._saved) if self._saved[0] else ""}
 
     def load(self, state: dict[str, str]) -> None:
-        count, checksum = json.loads(state["current"])
+        count, checksum = json.loads(state["current"] or "[0, 0]")
         self._saved = (count, checksum)

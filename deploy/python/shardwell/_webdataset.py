@@ -1,19 +1,18 @@
 """WebDataset integration. Importing this module requires torch and webdataset."""
 
-import bisect
-import collections
 import functools
 import itertools
 import os
 import random
-from collections.abc import Iterable, Iterator
+import sys
+from collections.abc import Iterator
 from typing import Any
 
 import torch
 import webdataset as wds
 
-from . import _ahead, _fingerprint, _label, _stateful, ahead
-from ._stages import function, invoke, is_buffer_shuffle, shuffles
+from . import _ahead, _fingerprint, _label, _path, _stateful, _torchdata, ahead
+from ._stages import function, indexes_in, invoke, is_buffer_shuffle, shuffles
 
 _RUNNING_METHODS = ("__iter__", "iterator", "iterator1", "invoke")
 
@@ -41,18 +40,20 @@ def prefetch(dataset: Any, shuffle: bool | str) -> wds.DataPipeline:
 @functools.cache
 def _resumable(base: Any) -> Any:
     """Return a subclass of base whose iterators have a state, even if stages are added later."""
-    if any(getattr(base, name) is not getattr(wds.DataPipeline, name) for name in _RUNNING_METHODS):
-        return base  # it runs its stages in its own way
+    if hasattr(base, "state_dict"):
+        return base  # it resumes in its own way
 
     def iterate(self: Any) -> Iterator[Any]:
-        return _stateful.iterate(self)
+        return _stateful.iterate(self, functools.partial(base.__iter__, self), sys._getframe(1))
 
     def reduce(self: Any, protocol: int) -> Any:
-        if type(self) is not subclass:
-            return object.__reduce_ex__(self, protocol)
-        return _new_resumable, (base,), vars(self)
+        recipe = base.__reduce_ex__(self, protocol)
+        is_ours = type(self) is subclass and recipe[1][:1] == (subclass,)  # which pickle cannot find by its name
+        return (_new_resumable, (base,), *recipe[2:]) if is_ours else recipe
 
-    subclass = type(base.__name__, (base,), {"__iter__": iterate, "__reduce_ex__": reduce})
+    runs_plainly = all(getattr(base, name) is getattr(wds.DataPipeline, name) for name in _RUNNING_METHODS)
+    methods = {"__iter__": iterate, "__reduce_ex__": reduce, "runs_plainly": runs_plainly}
+    subclass = type(base.__name__, (base,), methods)
     return subclass
 
 
@@ -72,6 +73,13 @@ def _unseeded(stage: object) -> bool:
     if isinstance(stage, wds.SimpleShardList):
         return isinstance(stage.seed, float)  # seed=True becomes the current time
     return is_buffer_shuffle(stage) and getattr(stage, "kw", {}).get("seed") is None
+
+
+def _size(url: str) -> int | None:
+    try:
+        return os.path.getsize(_path(url) or "")
+    except OSError, ValueError:
+        return None  # it is not a file, or the reader will report the error
 
 
 def _ranks_of_node(rank: int, ranks: int) -> range:
@@ -106,9 +114,10 @@ class _Shards(torch.utils.data.IterableDataset):
         self.parent_rank = (0, 1)
         # Shared memory lets set_epoch reach persistent workers.
         self.epoch = torch.zeros((), dtype=torch.int64).share_memory_()
-        self.is_numbered = torch.tensor(bool(shuffle), device="cpu").share_memory_()  # the program counts the epochs
+        self.is_numbered = torch.tensor(False, device="cpu").share_memory_()  # the program has called set_epoch
         self.selected_epoch: int | None = None  # for a Loader
         self.passes = 0  # in this process
+        self.loads_ended_epoch = False  # see _torchdata
 
         if shuffle and not isinstance(source, wds.SimpleShardList):
             raise ValueError(f"shuffle={shuffle!r} needs a fixed list of shards, not {type(source).__name__}")
@@ -131,8 +140,8 @@ class _Shards(torch.utils.data.IterableDataset):
         self.selected_epoch = epoch
 
     def __getstate__(self) -> dict[str, Any]:
-        # Spawned workers do not inherit the process group, so send them the rank.
-        return {**self.__dict__, "parent_rank": self.rank()}
+        # Spawned workers do not inherit the process group, so send them the rank. Nor do they inherit the stack.
+        return {**self.__dict__, "parent_rank": self.rank(), "loads_ended_epoch": _torchdata.loads_ended_epoch()}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         self.__dict__.update(state)
@@ -159,33 +168,24 @@ class _Shards(torch.utils.data.IterableDataset):
         return known and isinstance(self.source, wds.SimpleShardList)
 
     def is_random(self) -> bool:
-        """Report whether the shards are not a fixed list, or are drawn from it with replacement."""
-        resamples = any(function(s) is wds.shardlists.resampled_ for s in self.stages)
-        return resamples or not isinstance(self.source, wds.SimpleShardList)
+        """Report whether the shards are drawn at random, so that no pass repeats another."""
+        drawing = (wds.ResampledShards, wds.shardlists.MultiShardSample, wds.shardlists.DirectoryShardList)
+        return isinstance(self.source, drawing) or any(function(s) is wds.shardlists.resampled_ for s in self.stages)
 
-    @functools.cached_property
     def urls(self) -> list[str]:
-        """The fixed list, sorted. A saved state refers to a shard by its index here."""
+        """Return the fixed list, sorted. A saved state refers to a shard by its index there."""
         return sorted(self.source.urls)
 
-    @functools.cached_property
-    def fingerprint(self) -> str:
-        return _fingerprint(self.urls)
-
-    def indexes_of(self, urls: Iterable[str]) -> list[int]:
-        """Return the index of each URL. One that is listed several times gets a new index each time."""
-        repeats: collections.Counter[str] = collections.Counter()
-        indexes = []
-        for url in urls:
-            indexes.append(bisect.bisect_left(self.urls, url) + repeats[url])
-            repeats[url] += 1
-        return indexes
+    def describe(self) -> str:
+        """Return what identifies the fixed list in a state. Datasets often share their names, so it has two sizes."""
+        urls = self.urls()
+        return f"{len(urls)} shards named {_fingerprint(urls)}, from {_size(urls[0])} to {_size(urls[-1])} bytes"
 
     def order(self, epoch: int, seed: int) -> list[int]:
         """Return the indexes of all shards, before they are split."""
         if not self.shuffle:
-            return self.indexes_of(shard["url"] for shard in self.source)
-        order = list(range(len(self.urls)))
+            return indexes_in(self.urls(), (shard["url"] for shard in self.source))
+        order = list(range(len(self.source.urls)))
         random.Random(f"{seed}/{epoch}" if seed else epoch).shuffle(order)
         return order
 
@@ -204,7 +204,9 @@ class _Shards(torch.utils.data.IterableDataset):
         if self.is_numbered:
             return f"{int(self.epoch)}/{self.rank()[0]}/{info.id if info else 0}"
         self.passes += 1
-        return f"{info.seed}/{self.rank()[0]}/{self.passes}" if info else os.urandom(8).hex()
+        if info is None and not self.shuffle:
+            return os.urandom(8).hex()
+        return f"{info.seed if info else ''}/{self.rank()[0]}/{self.passes}"
 
     def label(self) -> str:
         """Return the label of this worker's plan."""
@@ -212,9 +214,13 @@ class _Shards(torch.utils.data.IterableDataset):
         return _label(rank if ranks > 1 else None)
 
     def __iter__(self) -> Iterator[dict[str, Any]]:
-        return _ahead(self.split(), self.label())
+        return self.planned(int(self.epoch))
 
-    def split(self) -> Iterator[dict[str, Any]]:
+    def planned(self, epoch: int) -> Iterator[dict[str, Any]]:
+        """Return this worker's shards, and keep the next ones in its plan."""
+        return _ahead(self.split(epoch), self.label())
+
+    def split(self, epoch: int) -> Iterator[dict[str, Any]]:
         """Return this worker's shards."""
         rank, ranks = self.rank()
         self._check_split(ranks, wds.utils.pytorch_worker_info()[3])
@@ -222,9 +228,9 @@ class _Shards(torch.utils.data.IterableDataset):
         if self.shuffle:
             order = sorted(shards, key=lambda shard: shard["url"])
             if self.shuffle == "node":
-                _shuffle_within_node(order, int(self.epoch), rank, ranks)
+                _shuffle_within_node(order, epoch, rank, ranks)
             else:
-                random.Random(int(self.epoch)).shuffle(order)
+                random.Random(epoch).shuffle(order)
             shards = iter(order)
         for stage in self.stages:
             if stage is wds.split_by_node:

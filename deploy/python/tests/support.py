@@ -45,6 +45,20 @@ def shards(urls, **options):
     return wds.WebDataset(urls, **{"shardshuffle": False, "empty_check": False} | options)
 
 
+class HoldingOut(wds.WebDataset):
+    """Filters in its own __iter__, counts its passes, and has an attribute that cannot be pickled."""
+
+    passes = 0
+
+    def __iter__(self):
+        self.passes += 1
+        self.lock = threading.Lock()
+        return (key for key in super().__iter__() if is_kept({"__key__": key}))
+
+    def __getstate__(self):
+        return vars(self) | {"lock": None}
+
+
 def key_of(sample):
     return sample["__key__"]
 

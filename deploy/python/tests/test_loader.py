@@ -171,16 +171,42 @@ class Behavior(unittest.TestCase):
         self.assertEqual(self.epoch(loader), first)
         self.assertNotEqual(self.epoch(self.loader(seed=1)), first)
 
-    def test_iteration_continues_after_a_break(self):
+    def test_each_iteration_is_a_whole_epoch(self):
         loader = self.loader()
+        for steps in (3, 20, 20):  # 20 is the last, so the loader does not learn that the epoch has ended
+            trained = self.epoch(itertools.islice(loader, steps))
+            self.assertEqual(len(set(trained)), 4 * steps)
+        self.assertCountEqual(self.epoch(loader), self.keys)
+        self.assertEqual(loader.epoch, 4)
+
+    def test_a_peek_uses_nothing_up(self):
+        trained, state = self.saved()
+        loader = self.loader()
+        next(iter(loader))
+        loader.state_dict()  # as dcp.load does
+        loader.load_state_dict(state)
         peek = iter(loader)
         next(peek)
-        trained = []
-        while loader.epoch == 0:
-            trained += [key for batch, weigh in itertools.islice(loader, 3) for key in batch * weigh(1)]
-        self.assertCountEqual(trained, self.keys)
+        self.assertCountEqual([key for _, key in trained] + self.epoch(loader), self.keys)
         with self.assertRaisesRegex(RuntimeError, "replaced"):
             next(peek)
+
+    def test_looking_ahead_into_the_next_epoch(self):
+        for ahead, save_at in itertools.product([1, 3, 25], [17, 20, 21]):
+            loader = self.loader()
+            endless = itertools.chain.from_iterable(itertools.repeat(loader))
+            trained = self.epoch(itertools.islice(looking_ahead(endless, ahead), save_at))
+            trained += [key for _, key in train(self.loader(), loader.state_dict(), None)[0]]
+            self.assertCountEqual(trained, self.keys * EPOCHS, (ahead, save_at))
+
+    def test_other_data_with_the_same_names(self):
+        _, state = self.saved()
+        with self.assertRaisesRegex(ValueError, "other data"):
+            self.loader(write_shards(self, [30] * 8)[0]).load_state_dict(state)
+        loader = self.loader()
+        loader.dataset.pipeline[0].source.urls.pop()
+        with self.assertRaisesRegex(ValueError, "has changed"):
+            self.epoch(loader)
 
     def test_state_after_an_epoch_suits_either_counter(self):
         loader = self.loader()
@@ -251,8 +277,8 @@ class Behavior(unittest.TestCase):
             for shard, url in enumerate(self.urls):
                 support.write_shard(url, change([f"{shard}-{i}" for i in range(10)]))
             loader = self.loader()
-            loader.load_state_dict(state)
-            with self.assertRaisesRegex(ValueError, "has changed"):
+            with self.assertRaisesRegex(ValueError, "has changed|other data"):
+                loader.load_state_dict(state)
                 self.epoch(loader)
 
     def test_every_rank_hears_of_a_disagreement(self):
@@ -287,9 +313,9 @@ class Behavior(unittest.TestCase):
 
     def test_loop_that_does_not_weigh(self):
         loader = self.loader()
-        next(iter(loader))
-        with self.assertRaisesRegex(RuntimeError, "weigh"):
-            loader.state_dict()
+        for _ in itertools.islice(loader, 2):
+            with self.assertRaisesRegex(RuntimeError, "weigh"):
+                loader.state_dict()
 
         def run(rank):
             loader = self.loader(self.urls[:3])
@@ -301,6 +327,7 @@ class Behavior(unittest.TestCase):
 
     def test_pipelines_that_cannot_resume(self):
         for message, dataset in [
+            ("its class", support.HoldingOut(self.urls, shardshuffle=False)),
             ("with_epoch", shards(self.urls).with_epoch(5)),
             ("resamples", shards(self.urls, resampled=True)),
             ("shardwell.stage", shards(self.urls).compose(lambda samples: samples)),

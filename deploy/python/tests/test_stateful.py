@@ -109,10 +109,43 @@ class Stateful(unittest.TestCase):
         self.assertEqual(values, flatten(list(pipeline())))
 
     def test_passes_differ_without_set_epoch(self):
-        dataset = shardwell.prefetch(shards(self.urls).shuffle(20).map(key_of))
-        for options in ({}, {"workers": 1}, {"workers": 1, "persistent_workers": True}):
-            loader = new_loader(dataset, **options)
-            self.assertNotEqual(list(loader), list(loader))
+        for shuffle in (False, True):
+            dataset = shardwell.prefetch(shards(self.urls).shuffle(20).map(key_of), shuffle=shuffle)
+            for options in ({}, {"workers": 1}, {"workers": 1, "persistent_workers": True}):
+                loader = new_loader(dataset, **options)
+                self.assertNotEqual(list(loader), list(loader))
+
+    def test_subclass(self):
+        def dataset():
+            return shardwell.prefetch(support.HoldingOut(self.urls, shardshuffle=False).shuffle(9).map(key_of))
+
+        self.assertCountEqual(self.interrupted(lambda: new_loader(dataset()), [4]), support.kept(self.keys))
+        used = dataset()
+        list(used)
+        self.assertEqual(pickle.loads(pickle.dumps(used)).passes, 1)
+
+    def test_custom_list_of_shards(self):
+        class Renamed(wds.SimpleShardList):
+            def __iter__(source):
+                return ({"url": self.urls[int(url)]} for url in source.urls)
+
+        for source in (Renamed("{0..7}"), lambda: ({"url": url} for url in self.urls)):
+            stages = [source, wds.tarfile_to_samples(), wds.shuffle(9), wds.map(key_of)]
+            values = self.interrupted(lambda: new_loader(shardwell.prefetch(wds.DataPipeline(stages))), [4])
+            self.assertCountEqual(values, self.keys)
+
+    def test_list_of_shards_changes_between_epochs(self):
+        dataset = shardwell.prefetch(shards(self.urls[:2]).map(key_of))
+        list(dataset)
+        dataset.pipeline[0].source.urls = self.urls
+        self.assertEqual(list(dataset), self.keys)
+
+    def test_shuffle_with_its_own_generator(self):
+        def make_loader():
+            dataset = shards(self.urls).shuffle(20, rng=random.Random(os.urandom(8))).map(key_of)
+            return new_loader(shardwell.prefetch(dataset), 1, snapshot_every_n_steps=5)
+
+        self.assertCountEqual(self.interrupted(make_loader, [8]), self.keys)
 
     def test_finished_shards_stay_closed(self):
         opened = support.record_opens(self)
@@ -133,11 +166,20 @@ class Stateful(unittest.TestCase):
             values = self.interrupted(lambda: new_loader(Wrapper(self.guide(epoch=3)), workers), [7])
             self.assertCountEqual(values, self.keys)
 
-    def test_next_epoch_after_a_finished_one(self):
-        for workers in (0, 2):
-            _, state = run(new_loader(self.guide(), workers, snapshot_every_n_steps=7))
-            values, _ = run(new_loader(self.guide(epoch=1), workers, snapshot_every_n_steps=7), state)
-            self.assertCountEqual(values, self.keys)
+    def test_next_epoch(self):
+        """It may follow an epoch that has ended or not begun, and no other."""
+        for workers, steps, replayed in itertools.product((0, 2), (None, 0, 31), (False, True)):
+
+            def make_loader(epoch):
+                dataset = self.guide(epoch).compose(swap_pairs) if replayed else self.guide(epoch)
+                return new_loader(dataset, workers, snapshot_every_n_steps=7)
+
+            _, state = run(make_loader(0), steps=steps)
+            if steps:
+                with self.assertRaisesRegex(ValueError, "from epoch 0"):
+                    run(make_loader(1), state)
+            else:
+                self.assertCountEqual(run(make_loader(1), state)[0], self.keys)
 
     def test_state_with_only_a_count(self):
         """Such a state comes from a dataset that has none of its own."""
@@ -157,7 +199,7 @@ class Stateful(unittest.TestCase):
         with self.assertRaisesRegex(ValueError, "list of shards"):
             run(new_loader(shardwell.prefetch(shards(self.urls[1:]).shuffle(20))), state)
 
-        unseeded = shardwell.prefetch(shards(self.urls).compose(shuffle_without_seed).map(key_of))
+        unseeded = shardwell.prefetch(shards(self.urls).map(key_of).compose(shuffle_without_seed))
         _, state = run(new_loader(unseeded), steps=5)
         with self.assertRaisesRegex(ValueError, "other samples"):
             run(new_loader(unseeded), state)
@@ -196,6 +238,17 @@ class Sampler(unittest.TestCase):
             self.assertCountEqual(values + run(make_loader(1, workers), state)[0], self.files)
             with self.assertRaisesRegex(ValueError, "for 1 ranks"):
                 run(make_loader(2, workers), state)
+
+    def test_next_epoch(self):
+        def make_loader(epoch):
+            sampler = shardwell.Sampler(self.files, paths=self.files)
+            sampler.set_epoch(epoch)
+            self.assertIsInstance(sampler, torch.utils.data.DistributedSampler)
+            return new_loader(self.files, sampler=sampler)
+
+        self.assertCountEqual(run(make_loader(1), run(make_loader(0))[1])[0], self.files)
+        with self.assertRaisesRegex(ValueError, "epoch 0"):
+            run(make_loader(1), run(make_loader(0), steps=7)[1])
 
     def test_paths(self):
         class Folder(list):

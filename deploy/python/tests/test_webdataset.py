@@ -103,7 +103,7 @@ class WebDataset(unittest.TestCase):
             for sequence, weigh in itertools.islice(loader, 2):
                 tokens += sequence * weigh(1)
             state = loader.state_dict()
-        self.assertCountEqual(tokens, self.keys[:50] * 700)
+        self.assertCountEqual(filter(None, tokens), self.keys[:50] * 700)
 
     def test_guide_delivers_each_sample_once(self):
         snippets = examples("Use another DataLoader") + examples("Custom pipelines")
