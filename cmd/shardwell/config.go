@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -15,10 +16,11 @@ func newConfig(s streams) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "config",
 		Short: "Print the effective configuration",
-		Long: `Print every option with its value and source, as YAML that --config accepts. Flags override
-environment variables, which override the configuration file, and last come the AWS variables and
-profiles. Passwords in URLs are masked. Without --config or a node flag, the file is that of the service,
-/etc/shardwell/node.yaml, if it exists.`,
+		Long: `Print every option with its value and source, as YAML that --config accepts. Defaults are printed as
+comments, so a saved file follows those of later versions. Flags override environment variables, which
+override the configuration file, and last come the AWS variables and profiles. Passwords in URLs are
+masked. Without --config or a node flag, the file is that of the service, /etc/shardwell/node.yaml,
+if it exists.`,
 		Example: `  shardwell config
   shardwell config --config node.yaml`,
 		Args: exactArgs(),
@@ -35,6 +37,9 @@ profiles. Passwords in URLs are masked. Without --config or a node flag, the fil
 		}
 		for _, name := range cfg.Ignored {
 			fmt.Fprintf(s.err, "%s is not an option and is ignored\n", name)
+		}
+		for _, warning := range cfg.Warnings {
+			fmt.Fprintln(s.err, warning)
 		}
 		if *asJSON {
 			return configJSON(s.out, cfg)
@@ -55,7 +60,7 @@ func describesService(opts *options) bool {
 	return !hasNodeFlags(cfg) && !namesOtherSocket
 }
 
-// configYAML prints one option per line, with its source as a comment.
+// configYAML prints one option per line, with its source as a comment. A default is only a comment.
 func configYAML(out io.Writer, cfg config.Resolved) error {
 	const width = 40 // fixed, so that one long value does not push all comments off the screen
 	for _, o := range cfg.Settings() {
@@ -63,7 +68,11 @@ func configYAML(out io.Writer, cfg config.Resolved) error {
 		if err != nil {
 			return err
 		}
-		_, err = fmt.Fprintf(out, "%-*s  # %s\n", width, o.Key+": "+value, o.Source)
+		if o.Source.Kind == "default" {
+			_, err = fmt.Fprintf(out, "# %s: %s\n", o.Key, value)
+		} else {
+			_, err = fmt.Fprintf(out, "%-*s  # %s\n", width, o.Key+": "+value, o.Source)
+		}
 		if err != nil {
 			return err
 		}
@@ -86,7 +95,7 @@ func yamlValue(o config.Setting) (string, error) {
 
 // plain reports whether s is safe as an unquoted YAML scalar.
 func plain(s string) bool {
-	if s == "" {
+	if s == "" || s == "-" || strings.EqualFold(s, "null") {
 		return false
 	}
 	for i, r := range s {

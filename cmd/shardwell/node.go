@@ -66,6 +66,9 @@ func runNode(ctx context.Context, s streams, cfg config.Resolved, mode mount.Tak
 	for _, name := range cfg.Ignored {
 		log.Warn("ignoring unknown environment variable", "name", name)
 	}
+	for _, w := range cfg.Warnings {
+		log.Warn(w.What, "where", w.Where, "remedy", w.Do)
+	}
 	keeper, err := mount.Acquire(ctx, cfg.Config, mode, node.Version, log)
 	if err != nil {
 		if ctx.Err() != nil {

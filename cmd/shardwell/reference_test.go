@@ -128,6 +128,10 @@ also be passed to 'shardwell mount'; the value on the node is the default. A nod
 
 SIZE and RATE are Kubernetes quantities, such as '512Mi' or '5G'; a RATE is in bytes per second.
 A DURATION looks like '90s' or '1h30m'. Lists are comma-separated.
+
+Up to version 0.8, 'shardwell config' printed defaults as settings. If such a default has since been replaced, the new
+one applies, and the node logs a warning. That concerns the lines that end with '# default', and all lines of a file
+that lists nearly every option. To keep the earlier value, end its line with the flag: 'unshared: none # --unshared'.
 `, "'", "`"))
 	flags := allOptions()
 	perMount := new(pflag.FlagSet)

@@ -30,6 +30,8 @@ type Resolved struct {
 	// Ignored lists SHARDWELL_ variables that match no option. They are not errors, because
 	// Kubernetes defines such variables for a Service named shardwell.
 	Ignored []string
+	// Warnings describes the lines of the file that have the defaults of an earlier version.
+	Warnings []*Error
 
 	sources map[string]Source // by flag name; omits defaults
 }
@@ -154,8 +156,10 @@ func (r Resolved) Source(name string) Source {
 	if s, ok := r.sources[name]; ok {
 		return s
 	}
-	return Source{Kind: "default", Where: "default"}
+	return defaultSource
 }
+
+var defaultSource = Source{Kind: "default", Where: "default"}
 
 // awsSource is the source of the values that the AWS variables and profiles supply.
 var awsSource = Source{Kind: "aws", Where: "AWS variables or profile"}

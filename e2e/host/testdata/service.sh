@@ -10,8 +10,8 @@ anonymous: true
 EOF
 uri=file:///tmp/origin
 expect 0 '^cacheDir: .*/tmp/service-cache.*/etc/shardwell/node.yaml' shardwell config
-expect 0 '^originDir: \[\]' shardwell config --cache-dir /tmp/other
-expect 0 '^cacheDir: \[\]' shardwell config --control-socket /tmp/private.sock
+expect 0 '^# originDir: \[\]' shardwell config --cache-dir /tmp/other
+expect 0 '^# cacheDir: \[\]' shardwell config --control-socket /tmp/private.sock
 expect 1 'FAIL +service .*not running' shardwell doctor
 expect 1 'cache-dir +/tmp/service-cache' shardwell doctor
 expect 0 '^0 failures' shardwell doctor --config /etc/shardwell/node.yaml

@@ -1,0 +1,103 @@
+# The defaults that `shardwell config` has printed as settings. Later versions print them as comments, so this list
+# is complete. A key appears once for each value that it has had.
+
+# Version 0.7, where it differs from 0.8
+unshared: none
+atomicFiles: "*.pt *.pth *.pth.tar *.ckpt *.safetensors *.distcp .metadata *model*.bin optimizer*.bin *.weights.h5 *.keras *.nemo *.npz *.parquet"
+
+# Version 0.8
+cacheDir: []
+memory: 0
+minFree: "5%"
+stagingDir: ""
+stagingQuota: 0
+relayReserve: 0
+protectFor: 24h
+diskTimeout: 3s
+scrubRate: 16Mi
+join: []
+bind: "127.0.0.1:7946"
+peerBind: "127.0.0.1:7947"
+advertise: ""
+secretFile: ""
+peerTlsDir: ""
+peerPlaintextData: false
+insecure: false
+name: ""
+maxUpload: 0
+zone: ""
+rack: ""
+weight: 1
+noOwner: false
+chunkSize: 8Mi
+stripeThreshold: 1Gi
+rebalanceRate: 0
+restartGrace: 5m
+endpoint: ""
+region: ""
+addressing: auto
+gcsEndpoint: ""
+azureEndpoint: ""
+caFile: ""
+proxy: ""
+refuseLocal: false
+trustEtags: false
+tenantEndpoint: []
+originDir: []
+maxOriginRate: 0
+maxOriginRequests: 0
+originTimeout: 1m
+maxStale: 24h
+anonymous: false
+credentialsFile: ""
+profile: ""
+requesterPays: false
+nodeSettings: false
+authTtl: 1m
+strictAuth: false
+outageAuthTtl: 0s
+shareWithTenants: false
+cachePolicy: epoch
+quota: 0
+prefetch: auto
+prefetchShards: 4
+backgroundFill: auto
+unshared: "*.distcp *zero_pp_rank_*_optim_states.pt"
+snapshot: ""
+writable: false
+durability: bucket
+closeTimeout: 0s
+lazyAppends: "*tfevents*"
+atomicFiles: "*.pt *.pth *.pth.tar *.ckpt *.safetensors *.distcp *model*.bin optimizer*.bin *.weights.h5 *.keras *.nemo *.gguf .metadata *.npz *.parquet"
+archive: ""
+sse: ""
+sseKmsKeyId: ""
+consistency: auto
+uid: -1
+gid: -1
+fileMode: 0644
+dirMode: 0755
+allowOther: false
+verifyReads: auto
+controlSocket: /run/shardwell/control.sock
+keeperSocket: ""
+metricsBind: "127.0.0.1:7948"
+consoleBind: ""
+consolePasswordFile: ""
+pprofBind: ""
+logLevel: info
+logFormat: text
+allowUsers: []
+userPinPercent: 20
+allowEndpoint: []
+allowNodeIdentity: []
+allowNodeWrites: []
+allowWritable: []
+nodeId: ""
+kubeletDir: /var/lib/kubelet
+maxVolumes: 1000
+maxNamespaceVolumes: 250
+authSources: []
+allowCustomCa: []
+tokenAudience: ""
+stsEndpoint: ""
