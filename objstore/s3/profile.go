@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -62,12 +61,12 @@ func (p profileLocation) rawSettings(name string) (map[string]string, error) {
 	for _, path := range []string{p.configFile, p.credentialsFile} {
 		text, _ := os.ReadFile(path) // either file may be missing
 		if cause := unsupportedFormat(text); cause != "" {
-			return nil, fmt.Errorf("%s %s: save it as plain UTF-8 with LF or CRLF line ends", path, cause)
+			return nil, fmt.Errorf("%s %s: save it as plain UTF-8", path, cause)
 		}
 		file, err := ini.LoadSources(ini.LoadOptions{
 			InsensitiveKeys: true, AllowNestedValues: true, PreserveSurroundedQuote: true,
 			IgnoreInlineComment: true, IgnoreContinuation: true, SkipUnrecognizableLines: true,
-		}, append(text, '\n'))
+		}, append(withLineFeeds(text), '\n'))
 		if err != nil {
 			return nil, fmt.Errorf("%s is not a valid INI file", path) // err could quote a secret
 		}
@@ -98,20 +97,21 @@ func unsupportedFormat(text []byte) string {
 		return "is in UTF-16"
 	case bytes.HasPrefix(text, []byte("\ufeff[")):
 		return "starts with a byte order mark"
-	case loneCarriageReturn.Match(text):
-		return "has CR line ends"
 	}
 	return ""
 }
 
-var loneCarriageReturn = regexp.MustCompile(`\r[^\r\n]`)
-
 // load reads the profile. A missing profile is an error only if it was selected by name.
 func (p profileLocation) load() (config.SharedConfig, error) {
+	files, err := p.openForSDK()
+	if err != nil {
+		return config.SharedConfig{}, err
+	}
+	defer files.close()
 	profile, err := config.LoadSharedConfigProfile(context.Background(), cmp.Or(p.name, "default"),
 		func(o *config.LoadSharedConfigOptions) {
-			o.CredentialsFiles = []string{p.credentialsFile}
-			o.ConfigFiles = []string{p.configFile}
+			o.CredentialsFiles = files.credentials
+			o.ConfigFiles = files.config
 		})
 	var missing config.SharedConfigProfileNotExistError
 	if !errors.As(err, &missing) {

@@ -14,7 +14,7 @@ func TestProfileAsEditorsSaveIt(t *testing.T) {
 	for saved, cause := range map[string]string{
 		strings.ReplaceAll(text, "\n", "\r\n"):                              "",
 		"\ufeff# comment\n" + text:                                          "",
-		strings.ReplaceAll(text, "\n", "\r"):                                "CR line ends",
+		strings.ReplaceAll(text, "\n", "\r"):                                "",
 		"\ufeff" + text:                                                     "byte order mark",
 		"\xff\xfe" + strings.Join(strings.Split(text, ""), "\x00") + "\x00": "UTF-16",
 	} {

@@ -152,9 +152,14 @@ func (r *resolver) chain(ctx context.Context, client aws.HTTPClient) (aws.Creden
 		}
 		return p
 	}
+	files, err := location.openForSDK()
+	if err != nil {
+		return nil, err
+	}
+	defer files.close()
 	cfg, err := config.LoadDefaultConfig(ctx, func(o *config.LoadOptions) error {
-		o.SharedCredentialsFiles = []string{location.credentialsFile}
-		o.SharedConfigFiles = []string{location.configFile}
+		o.SharedCredentialsFiles = files.credentials
+		o.SharedConfigFiles = files.config
 		// A profile that assumes a role takes precedence over AWS_WEB_IDENTITY_TOKEN_FILE.
 		if c.Source == SourceFile || profile.Source != nil || profile.CredentialSource != "" {
 			o.SharedConfigProfile = profile.Profile
