@@ -4,6 +4,7 @@ package checkpoint
 
 import (
 	"path"
+	"slices"
 	"strings"
 )
 
@@ -28,16 +29,25 @@ var weightsByExtension = func() map[string][]string {
 	return patterns
 }()
 
-// HoldsWeights reports whether name matches [Weights]. It ignores the case of the extension, and a number that follows
-// it, as in "model.ckpt-500".
+// HoldsWeights reports whether name matches one of the [Weights], as by [Match].
 func HoldsWeights(name string) bool {
-	written := path.Ext(name)
-	ext, _, _ := strings.Cut(strings.ToLower(written), "-")
-	for _, p := range weightsByExtension[ext] {
-		base := strings.TrimSuffix(path.Base(name), written) + ext
-		if matches, _ := path.Match(p, base); matches { // the patterns are valid
-			return true
-		}
+	patterns := weightsByExtension[plainExtension(name)]
+	return slices.ContainsFunc(patterns, func(p string) bool { return Match(p, name) })
+}
+
+// Match reports whether the last element of name matches a pattern in the syntax of [path.Match]. For one of the
+// [Weights], it ignores the case of the extension, and a number that follows it, as in "model.ckpt-500". A malformed
+// pattern matches nothing.
+func Match(pattern, name string) bool {
+	base := path.Base(name)
+	if ext := plainExtension(base); slices.Contains(weightsByExtension[ext], pattern) {
+		base = strings.TrimSuffix(base, path.Ext(base)) + ext
 	}
-	return false
+	matches, _ := path.Match(pattern, base)
+	return matches
+}
+
+func plainExtension(name string) string {
+	ext, _, _ := strings.Cut(strings.ToLower(path.Ext(name)), "-")
+	return ext
 }
