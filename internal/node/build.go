@@ -182,7 +182,6 @@ func (n *Node) buildOrigins() (err error) {
 func (n *Node) buildRetention() error {
 	history := n.cluster.Ring.History()
 	n.overlay = replicated.NewOverlay(n.rpc, history.Current)
-	n.overlay.IsStandalone = len(n.cfg.Join) == 0 && n.cfg.SecretFile == "" && !n.cfg.Insecure
 	n.cluster.peers.Health().Slow.Share(n.overlay, history.Current)
 	n.policy = &dataset.Policy{
 		Self: n.id,
@@ -379,8 +378,6 @@ func (n *Node) buildMounts(keeper *mount.Keeper) error {
 		Table:     n.cluster.Ring.History().Current,
 		Joined:    n.cluster.Joined(),
 		Available: n.cluster.peers.Health().Available,
-
-		AllAnnounce: n.cluster.SupportsStamps, // both came with one release
 	})
 	n.writes = &write.Service{
 		Notices:   notices,

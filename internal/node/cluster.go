@@ -67,7 +67,7 @@ func openNetwork(n *Node) (_ *network, err error) {
 		return nil, err
 	}
 	mc.PeerPort = c.listen.Addr().(*net.TCPAddr).Port
-	c.ownStampsSince = n.savedTime(stampsFile, time.Unix(0, cluster.StampsNotBegun))
+	c.ownStampsSince = n.savedStampsSince()
 	mc.StampsSince = c.ownStampsSince.UnixNano()
 	c.View, err = cluster.New(mc)
 	if err != nil {

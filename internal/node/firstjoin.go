@@ -2,12 +2,11 @@ package node
 
 import (
 	"context"
+	"math"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/timestamppb"
-
-	"github.com/shardwell/shardwell/peer/cluster"
 )
 
 // The files that hold a time, as a protobuf Timestamp.
@@ -19,9 +18,6 @@ const (
 	stampsFile   = "stamps-since"
 	maxTimeBytes = 64
 )
-
-// maxRejoinTime exceeds the time for which a restarted node without --join is alone.
-const maxRejoinTime = 5 * time.Minute
 
 // savedTime returns the time in a file. If there is none, it saves initial.
 func (n *Node) savedTime(file string, initial time.Time) time.Time {
@@ -44,8 +40,19 @@ func (n *Node) saveTime(file string, t time.Time) {
 	}
 }
 
-// adoptStamps begins to use stamps once all members support them. It makes the cluster's earliest time the node's own,
-// until ctx is done. The versions of files then stay the same when the oldest node leaves.
+// savedStampsSince returns the node's own [member.Member.StampsSince].
+func (n *Node) savedStampsSince() time.Time {
+	now := time.Now()
+	since := n.savedTime(stampsFile, now)
+	if since.UnixNano() == math.MaxInt64 { // version 0.8 saves this until it begins to use stamps
+		n.saveTime(stampsFile, now)
+		return now
+	}
+	return since
+}
+
+// adoptStamps makes the cluster's earliest [member.Member.StampsSince] the node's own, until ctx is done. The versions
+// of files then stay the same when the oldest node leaves.
 func (n *Node) adoptStamps(ctx context.Context) {
 	for {
 		select {
@@ -53,28 +60,10 @@ func (n *Node) adoptStamps(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		}
-		mayBegin := n.cluster.StampsMayBegin()
-		since := nextStampsSince(n.cluster.ownStampsSince, n.cluster.StampsSince(), mayBegin, time.Now())
-		if !since.Equal(n.cluster.ownStampsSince) {
+		if since := n.cluster.StampsSince(); since.Before(n.cluster.ownStampsSince) {
 			n.cluster.ownStampsSince = since
 			n.saveTime(stampsFile, since)
 			_ = n.cluster.Group.SetStampsSince(ctx, since.UnixNano()) // it takes effect even after a timeout
 		}
 	}
-}
-
-// nextStampsSince returns the time that a node advertises instead of own. earliest and mayBegin describe the cluster.
-func nextStampsSince(own, earliest time.Time, mayBegin bool, now time.Time) time.Time {
-	notBegun := time.Unix(0, cluster.StampsNotBegun)
-	isUpgrading := earliest.IsZero() && !mayBegin
-	switch {
-	case mayBegin && own.Equal(notBegun):
-		return now
-	case isUpgrading && now.Sub(own) < maxRejoinTime:
-		// The node has begun before its cluster found it again. What is cached until the upgrade ends must stay valid.
-		return notBegun
-	case !earliest.IsZero() && earliest.Before(own):
-		return earliest
-	}
-	return own
 }

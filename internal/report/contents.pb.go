@@ -95,7 +95,7 @@ type Scan struct {
 	Age           *durationpb.Duration      `protobuf:"bytes,6,opt,name=age,proto3" json:"age,omitempty"`                                                                                                      // since the scan ended
 	Tenants       map[string]*ScannedTenant `protobuf:"bytes,7,rep,name=tenants,proto3" json:"tenants,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`                    // for the whole cache, whatever the request's URI
 	PinBytes      map[string]int64          `protobuf:"bytes,8,rep,name=pin_bytes,json=pinBytes,proto3" json:"pin_bytes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // dataset.Scan.UserPins
-	HasTenants    bool                      `protobuf:"varint,9,opt,name=has_tenants,json=hasTenants,proto3" json:"has_tenants,omitempty"`                                                                     // the member's version reports the previous two
+	HasTenants    bool                      `protobuf:"varint,9,opt,name=has_tenants,json=hasTenants,proto3" json:"has_tenants,omitempty"`                                                                     // always true; only version 0.8 reads it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

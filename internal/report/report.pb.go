@@ -86,7 +86,6 @@ type Report struct {
 	Disks         []*Disk                `protobuf:"bytes,4,rep,name=disks,proto3" json:"disks,omitempty"`
 	Jobs          []*Job                 `protobuf:"bytes,5,rep,name=jobs,proto3" json:"jobs,omitempty"`
 	Uploads       *Uploads               `protobuf:"bytes,6,opt,name=uploads,proto3" json:"uploads,omitempty"`
-	Cached        []*evictpb.Dataset     `protobuf:"bytes,7,rep,name=cached,proto3" json:"cached,omitempty"`   // unused
 	History       []*Rates               `protobuf:"bytes,8,rep,name=history,proto3" json:"history,omitempty"` // newest first, so that merging needs no synchronized clocks
 	Outages       []*Outage              `protobuf:"bytes,9,rep,name=outages,proto3" json:"outages,omitempty"`
 	StaleAnswers  int64                  `protobuf:"varint,10,opt,name=stale_answers,json=staleAnswers,proto3" json:"stale_answers,omitempty"`
@@ -165,13 +164,6 @@ func (x *Report) GetJobs() []*Job {
 func (x *Report) GetUploads() *Uploads {
 	if x != nil {
 		return x.Uploads
-	}
-	return nil
-}
-
-func (x *Report) GetCached() []*evictpb.Dataset {
-	if x != nil {
-		return x.Cached
 	}
 	return nil
 }
@@ -2728,22 +2720,21 @@ const file_internal_report_report_proto_rawDesc = "" +
 	"\x1cinternal/report/report.proto\x12\x13shardwell.report.v1\x1a\x1fcache/evict/evictpb/evict.proto\x1a\x1egoogle/protobuf/duration.proto\x1a\x1fgoogle/protobuf/timestamp.proto\"X\n" +
 	"\aRequest\x127\n" +
 	"\bdatasets\x18\x01 \x03(\v2\x1b.shardwell.evict.v1.DatasetR\bdatasets\x12\x14\n" +
-	"\x05brief\x18\x02 \x01(\bR\x05brief\"\x82\x05\n" +
+	"\x05brief\x18\x02 \x01(\bR\x05brief\"\xd3\x04\n" +
 	"\x06Report\x120\n" +
 	"\x05usage\x18\x01 \x03(\v2\x1a.shardwell.report.v1.UsageR\x05usage\x12;\n" +
 	"\ttransfers\x18\x02 \x03(\v2\x1d.shardwell.report.v1.TransferR\ttransfers\x12\x18\n" +
 	"\aversion\x18\x03 \x01(\tR\aversion\x12/\n" +
 	"\x05disks\x18\x04 \x03(\v2\x19.shardwell.report.v1.DiskR\x05disks\x12,\n" +
 	"\x04jobs\x18\x05 \x03(\v2\x18.shardwell.report.v1.JobR\x04jobs\x126\n" +
-	"\auploads\x18\x06 \x01(\v2\x1c.shardwell.report.v1.UploadsR\auploads\x123\n" +
-	"\x06cached\x18\a \x03(\v2\x1b.shardwell.evict.v1.DatasetR\x06cached\x124\n" +
+	"\auploads\x18\x06 \x01(\v2\x1c.shardwell.report.v1.UploadsR\auploads\x124\n" +
 	"\ahistory\x18\b \x03(\v2\x1a.shardwell.report.v1.RatesR\ahistory\x125\n" +
 	"\aoutages\x18\t \x03(\v2\x1b.shardwell.report.v1.OutageR\aoutages\x12#\n" +
 	"\rstale_answers\x18\n" +
 	" \x01(\x03R\fstaleAnswers\x128\n" +
 	"\bbacklogs\x18\v \x03(\v2\x1c.shardwell.report.v1.BacklogR\bbacklogs\x122\n" +
 	"\x06events\x18\f \x03(\v2\x1a.shardwell.report.v1.EventR\x06events\x12#\n" +
-	"\rmounts_failed\x18\r \x01(\bR\fmountsFailed\"c\n" +
+	"\rmounts_failed\x18\r \x01(\bR\fmountsFailedJ\x04\b\a\x10\b\"c\n" +
 	"\x05Usage\x12\x1f\n" +
 	"\vlocal_bytes\x18\x01 \x01(\x03R\n" +
 	"localBytes\x12\x1f\n" +
@@ -3063,48 +3054,47 @@ var file_internal_report_report_proto_depIdxs = []int32{
 	21, // 3: shardwell.report.v1.Report.disks:type_name -> shardwell.report.v1.Disk
 	4,  // 4: shardwell.report.v1.Report.jobs:type_name -> shardwell.report.v1.Job
 	5,  // 5: shardwell.report.v1.Report.uploads:type_name -> shardwell.report.v1.Uploads
-	32, // 6: shardwell.report.v1.Report.cached:type_name -> shardwell.evict.v1.Dataset
-	6,  // 7: shardwell.report.v1.Report.history:type_name -> shardwell.report.v1.Rates
-	12, // 8: shardwell.report.v1.Report.outages:type_name -> shardwell.report.v1.Outage
-	17, // 9: shardwell.report.v1.Report.backlogs:type_name -> shardwell.report.v1.Backlog
-	7,  // 10: shardwell.report.v1.Report.events:type_name -> shardwell.report.v1.Event
-	32, // 11: shardwell.report.v1.Job.dataset:type_name -> shardwell.evict.v1.Dataset
-	26, // 12: shardwell.report.v1.Job.recent:type_name -> shardwell.report.v1.Period
-	33, // 13: shardwell.report.v1.Event.age:type_name -> google.protobuf.Duration
-	11, // 14: shardwell.report.v1.Status.members:type_name -> shardwell.report.v1.Member
-	13, // 15: shardwell.report.v1.Status.seeds:type_name -> shardwell.report.v1.Seeds
-	14, // 16: shardwell.report.v1.Status.refused:type_name -> shardwell.report.v1.Refusal
-	15, // 17: shardwell.report.v1.Status.mounts:type_name -> shardwell.report.v1.Mount
-	16, // 18: shardwell.report.v1.Status.datasets:type_name -> shardwell.report.v1.Dataset
-	18, // 19: shardwell.report.v1.Status.pins:type_name -> shardwell.report.v1.Pin
-	19, // 20: shardwell.report.v1.Status.broadcasts:type_name -> shardwell.report.v1.Broadcast
-	17, // 21: shardwell.report.v1.Status.backlogs:type_name -> shardwell.report.v1.Backlog
-	20, // 22: shardwell.report.v1.Status.bytes:type_name -> shardwell.report.v1.Bytes
-	21, // 23: shardwell.report.v1.Status.disks:type_name -> shardwell.report.v1.Disk
-	22, // 24: shardwell.report.v1.Status.skipped_keys:type_name -> shardwell.report.v1.SkippedKey
-	12, // 25: shardwell.report.v1.Status.outages:type_name -> shardwell.report.v1.Outage
-	10, // 26: shardwell.report.v1.Status.unresumed:type_name -> shardwell.report.v1.UnresumedMount
-	9,  // 27: shardwell.report.v1.Status.lost:type_name -> shardwell.report.v1.LostMember
-	34, // 28: shardwell.report.v1.LostMember.since:type_name -> google.protobuf.Timestamp
-	34, // 29: shardwell.report.v1.Outage.since:type_name -> google.protobuf.Timestamp
-	34, // 30: shardwell.report.v1.Refusal.at:type_name -> google.protobuf.Timestamp
-	34, // 31: shardwell.report.v1.Dataset.pinned_until:type_name -> google.protobuf.Timestamp
-	34, // 32: shardwell.report.v1.Pin.until:type_name -> google.protobuf.Timestamp
-	25, // 33: shardwell.report.v1.MountStatus.upload:type_name -> shardwell.report.v1.Upload
-	26, // 34: shardwell.report.v1.MountStatus.recent:type_name -> shardwell.report.v1.Period
-	26, // 35: shardwell.report.v1.MountStatus.total:type_name -> shardwell.report.v1.Period
-	24, // 36: shardwell.report.v1.MountStatus.node:type_name -> shardwell.report.v1.NodeTotals
-	29, // 37: shardwell.report.v1.Period.wait_seconds:type_name -> shardwell.report.v1.Period.WaitSecondsEntry
-	30, // 38: shardwell.report.v1.Period.bytes:type_name -> shardwell.report.v1.Period.BytesEntry
-	31, // 39: shardwell.report.v1.Period.origin_requests:type_name -> shardwell.report.v1.Period.OriginRequestsEntry
-	28, // 40: shardwell.report.v1.Diagnosis.findings:type_name -> shardwell.report.v1.Finding
-	0,  // 41: shardwell.report.v1.Reporter.GetReport:input_type -> shardwell.report.v1.Request
-	1,  // 42: shardwell.report.v1.Reporter.GetReport:output_type -> shardwell.report.v1.Report
-	42, // [42:43] is the sub-list for method output_type
-	41, // [41:42] is the sub-list for method input_type
-	41, // [41:41] is the sub-list for extension type_name
-	41, // [41:41] is the sub-list for extension extendee
-	0,  // [0:41] is the sub-list for field type_name
+	6,  // 6: shardwell.report.v1.Report.history:type_name -> shardwell.report.v1.Rates
+	12, // 7: shardwell.report.v1.Report.outages:type_name -> shardwell.report.v1.Outage
+	17, // 8: shardwell.report.v1.Report.backlogs:type_name -> shardwell.report.v1.Backlog
+	7,  // 9: shardwell.report.v1.Report.events:type_name -> shardwell.report.v1.Event
+	32, // 10: shardwell.report.v1.Job.dataset:type_name -> shardwell.evict.v1.Dataset
+	26, // 11: shardwell.report.v1.Job.recent:type_name -> shardwell.report.v1.Period
+	33, // 12: shardwell.report.v1.Event.age:type_name -> google.protobuf.Duration
+	11, // 13: shardwell.report.v1.Status.members:type_name -> shardwell.report.v1.Member
+	13, // 14: shardwell.report.v1.Status.seeds:type_name -> shardwell.report.v1.Seeds
+	14, // 15: shardwell.report.v1.Status.refused:type_name -> shardwell.report.v1.Refusal
+	15, // 16: shardwell.report.v1.Status.mounts:type_name -> shardwell.report.v1.Mount
+	16, // 17: shardwell.report.v1.Status.datasets:type_name -> shardwell.report.v1.Dataset
+	18, // 18: shardwell.report.v1.Status.pins:type_name -> shardwell.report.v1.Pin
+	19, // 19: shardwell.report.v1.Status.broadcasts:type_name -> shardwell.report.v1.Broadcast
+	17, // 20: shardwell.report.v1.Status.backlogs:type_name -> shardwell.report.v1.Backlog
+	20, // 21: shardwell.report.v1.Status.bytes:type_name -> shardwell.report.v1.Bytes
+	21, // 22: shardwell.report.v1.Status.disks:type_name -> shardwell.report.v1.Disk
+	22, // 23: shardwell.report.v1.Status.skipped_keys:type_name -> shardwell.report.v1.SkippedKey
+	12, // 24: shardwell.report.v1.Status.outages:type_name -> shardwell.report.v1.Outage
+	10, // 25: shardwell.report.v1.Status.unresumed:type_name -> shardwell.report.v1.UnresumedMount
+	9,  // 26: shardwell.report.v1.Status.lost:type_name -> shardwell.report.v1.LostMember
+	34, // 27: shardwell.report.v1.LostMember.since:type_name -> google.protobuf.Timestamp
+	34, // 28: shardwell.report.v1.Outage.since:type_name -> google.protobuf.Timestamp
+	34, // 29: shardwell.report.v1.Refusal.at:type_name -> google.protobuf.Timestamp
+	34, // 30: shardwell.report.v1.Dataset.pinned_until:type_name -> google.protobuf.Timestamp
+	34, // 31: shardwell.report.v1.Pin.until:type_name -> google.protobuf.Timestamp
+	25, // 32: shardwell.report.v1.MountStatus.upload:type_name -> shardwell.report.v1.Upload
+	26, // 33: shardwell.report.v1.MountStatus.recent:type_name -> shardwell.report.v1.Period
+	26, // 34: shardwell.report.v1.MountStatus.total:type_name -> shardwell.report.v1.Period
+	24, // 35: shardwell.report.v1.MountStatus.node:type_name -> shardwell.report.v1.NodeTotals
+	29, // 36: shardwell.report.v1.Period.wait_seconds:type_name -> shardwell.report.v1.Period.WaitSecondsEntry
+	30, // 37: shardwell.report.v1.Period.bytes:type_name -> shardwell.report.v1.Period.BytesEntry
+	31, // 38: shardwell.report.v1.Period.origin_requests:type_name -> shardwell.report.v1.Period.OriginRequestsEntry
+	28, // 39: shardwell.report.v1.Diagnosis.findings:type_name -> shardwell.report.v1.Finding
+	0,  // 40: shardwell.report.v1.Reporter.GetReport:input_type -> shardwell.report.v1.Request
+	1,  // 41: shardwell.report.v1.Reporter.GetReport:output_type -> shardwell.report.v1.Report
+	41, // [41:42] is the sub-list for method output_type
+	40, // [40:41] is the sub-list for method input_type
+	40, // [40:40] is the sub-list for extension type_name
+	40, // [40:40] is the sub-list for extension extendee
+	0,  // [0:40] is the sub-list for field type_name
 }
 
 func init() { file_internal_report_report_proto_init() }

@@ -130,12 +130,17 @@ func decodeRecord(m *memberpb.Record) (Record, error) {
 	}, nil
 }
 
+// sharedProtocol is the latest protocol of both version 0.7 and 0.8. Only members of 0.8 set StampsSince.
+const sharedProtocol = 11
+
 // mismatch describes why r is incompatible with the local record, or returns "".
 func (own Record) mismatch(r Record) string {
 	switch {
 	case r.ProtocolMin > own.ProtocolMax || r.ProtocolMax < own.ProtocolMin:
 		return fmt.Sprintf("it supports protocol %d to %d; this node supports %d to %d",
 			r.ProtocolMin, r.ProtocolMax, own.ProtocolMin, own.ProtocolMax)
+	case r.ProtocolMax == sharedProtocol && r.StampsSince == 0:
+		return "it runs version 0.7; upgrade the cluster to 0.8 first"
 	case r.Geometry.ChunkBytes != own.Geometry.ChunkBytes:
 		return fmt.Sprintf("its chunk size is %d bytes; this node uses %d", r.Geometry.ChunkBytes,
 			own.Geometry.ChunkBytes)

@@ -21,10 +21,6 @@ const cycles = 3
 // logarithmic diameter with high probability (Law and Siu, "Distributed Construction of Random Expander Networks",
 // 2003). A join or leave changes the neighbors of at most six other members.
 type Overlay struct {
-	// IsStandalone means that the node is not configured for a cluster. It decides whether the node waits for one if a
-	// saved map does not say. Set it before creating maps.
-	IsStandalone bool
-
 	endpoint *rpc.Endpoint
 	table    func() *ring.Table
 

@@ -322,22 +322,21 @@ func TestCatchUpOfALoneNode(t *testing.T) {
 	}
 }
 
-// If a saved map does not say whether its node was in a cluster, only a standalone node acts without one.
+// If a saved map does not say whether its node was in a cluster, the node waits for one, but not for ever.
 func TestCatchUpWithUnknownHistory(t *testing.T) {
-	for _, isStandalone := range []bool{false, true} {
-		synctest.Test(t, func(t *testing.T) {
-			c := rpctest.New(1)
-			defer c.Close()
-			overlay := NewOverlay(c.Nodes[0].Endpoint, c.History.Current)
-			overlay.IsStandalone = isStandalone
-			state := memoryState{"test": {}}
-			m := NewMap(overlay, Config[int, int]{Name: "test", Codec: testCodec, MaxEntries: testLimit, State: state})
-			c.Nodes[0].Go(m.Run)
-			if err := m.CatchUp(t.Context()); errors.Is(err, errCutOff) == isStandalone {
-				t.Errorf("standalone: %v; got the error %v", isStandalone, err)
-			}
-		})
-	}
+	synctest.Test(t, func(t *testing.T) {
+		c := rpctest.New(1)
+		defer c.Close()
+		overlay := NewOverlay(c.Nodes[0].Endpoint, c.History.Current)
+		state := memoryState{"test": {}}
+		m := NewMap(overlay, Config[int, int]{Name: "test", Codec: testCodec, MaxEntries: testLimit, State: state})
+		c.Nodes[0].Go(m.Run)
+		if err := m.CatchUp(t.Context()); !errors.Is(err, errCutOff) {
+			t.Errorf("got the error %v", err)
+		}
+		time.Sleep(maxCutOffTime)
+		catchUp(t, m)
+	})
 }
 
 // A restarted node catches up although it is alone at first, and although the others can only push. A node that was

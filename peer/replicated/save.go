@@ -70,7 +70,7 @@ func (m *Map[K, V]) load() error {
 			m.store(e)
 		}
 	}
-	m.solitary = saved.GetSolitary() || (saved.Solitary == nil && m.overlay.IsStandalone)
+	m.solitary = saved.GetSolitary()
 	m.unsaved.Store(false)
 	return nil
 }

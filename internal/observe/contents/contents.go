@@ -99,7 +99,7 @@ func (s *Service) GetScan(_ context.Context, req *report.ScanRequest) (*report.S
 
 // encodeTenants adds the totals of one tenant to resp, or those of all if only is empty.
 func encodeTenants(resp *report.Scan, scan *dataset.Scan, only string) {
-	resp.HasTenants = true
+	resp.HasTenants = true // without it, version 0.8 calls the totals incomplete
 	resp.Tenants = make(map[string]*report.ScannedTenant)
 	resp.PinBytes = make(map[string]int64)
 	for tenant, u := range scan.Tenants {

@@ -22,7 +22,6 @@ const lookupTimeout = 2 * time.Second
 
 // addTenants counts one member's totals for tenants and pins.
 func (c *collection) addTenants(scan *report.Scan) {
-	c.lacksTenants = c.lacksTenants || !scan.HasTenants
 	for tenant, t := range scan.Tenants {
 		team := c.team(tenant)
 		team.Bytes += t.Bytes
@@ -42,7 +41,7 @@ func (c *collection) team(tenant string) *report.Team {
 
 // describeTeams sets the teams and the users' pins of the result.
 func (c *collection) describeTeams(result *report.Contents) {
-	result.TeamsIncomplete = c.lacksTenants || len(c.missing) > 0
+	result.TeamsIncomplete = len(c.missing) > 0
 	for _, team := range c.teams {
 		team.PinUsedBytes = 0
 		team.PinLimitBytes = 0

@@ -43,8 +43,6 @@ type Config struct {
 	Joined   <-chan struct{} // closed when the node has tried to join the cluster
 	// Available reports whether a member is expected to respond.
 	Available func(id string) bool
-	// AllAnnounce reports whether every member advances the generations of directories. Version 0.7 does not.
-	AllAnnounce func() bool
 }
 
 // A Service holds this node's generation counters, and gives its mounts access to those on other members. It is safe
@@ -92,9 +90,6 @@ func (b Bucket) Advance(ctx context.Context) {
 
 // DirGeneration is like [Bucket.Generation] for the files of one directory.
 func (b Bucket) DirGeneration(ctx context.Context, dir string) uint64 {
-	if !b.service.cfg.AllAnnounce() {
-		return 0
-	}
 	return b.dir(dir).read(ctx)
 }
 

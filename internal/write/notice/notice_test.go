@@ -44,7 +44,6 @@ func servicesOf(c *rpctest.Cluster, available func(string) bool) (services []*Se
 	close(joined)
 	for _, n := range c.Nodes {
 		cfg := Config{Joined: joined, Endpoint: n.Endpoint, Table: c.History.Current, Available: available}
-		cfg.AllAnnounce = func() bool { return true }
 		services = append(services, New(cfg))
 	}
 	return services
@@ -66,16 +65,6 @@ func TestDirGeneration(t *testing.T) {
 			if got := read(); got != want {
 				t.Errorf("generations of a, b and the bucket after a change of a on node %d: %d, want %d", i, got, want)
 			}
-		}
-	})
-}
-
-func TestDirGenerationIsUnknownBesideASilentMember(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		service := newServices(t, 2)[0]
-		service.cfg.AllAnnounce = func() bool { return false }
-		if got := service.Bucket(objstore.Bucket{Name: "checkpoints"}).DirGeneration(t.Context(), "a/"); got != 0 {
-			t.Errorf("generation %d, want 0", got)
 		}
 	})
 }

@@ -23,16 +23,15 @@ const (
 
 // An Exclusion says that a member is too slow for some of its work.
 type Exclusion struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Member         string                 `protobuf:"bytes,1,opt,name=member,proto3" json:"member,omitempty"`                                          // node ID
-	Scope          string                 `protobuf:"bytes,2,opt,name=scope,proto3" json:"scope,omitempty"`                                            // a slow.Scope
-	Cause          string                 `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`                                            // "link", "disk", "origin" or "relay"
-	Factor         float64                `protobuf:"fixed64,4,opt,name=factor,proto3" json:"factor,omitempty"`                                        // how many times as long as other members it took
-	UsualPaceNanos int64                  `protobuf:"varint,5,opt,name=usual_pace_nanos,json=usualPaceNanos,proto3" json:"usual_pace_nanos,omitempty"` // unused
-	SinceUnixNano  int64                  `protobuf:"varint,6,opt,name=since_unix_nano,json=sinceUnixNano,proto3" json:"since_unix_nano,omitempty"`
-	Relapses       uint32                 `protobuf:"varint,7,opt,name=relapses,proto3" json:"relapses,omitempty"` // earlier exclusions, each of which ended shortly before the next
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Member        string                 `protobuf:"bytes,1,opt,name=member,proto3" json:"member,omitempty"`   // node ID
+	Scope         string                 `protobuf:"bytes,2,opt,name=scope,proto3" json:"scope,omitempty"`     // a slow.Scope
+	Cause         string                 `protobuf:"bytes,3,opt,name=cause,proto3" json:"cause,omitempty"`     // "link", "disk", "origin" or "relay"
+	Factor        float64                `protobuf:"fixed64,4,opt,name=factor,proto3" json:"factor,omitempty"` // how many times as long as other members it took
+	SinceUnixNano int64                  `protobuf:"varint,6,opt,name=since_unix_nano,json=sinceUnixNano,proto3" json:"since_unix_nano,omitempty"`
+	Relapses      uint32                 `protobuf:"varint,7,opt,name=relapses,proto3" json:"relapses,omitempty"` // earlier exclusions, each of which ended shortly before the next
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Exclusion) Reset() {
@@ -93,13 +92,6 @@ func (x *Exclusion) GetFactor() float64 {
 	return 0
 }
 
-func (x *Exclusion) GetUsualPaceNanos() int64 {
-	if x != nil {
-		return x.UsualPaceNanos
-	}
-	return 0
-}
-
 func (x *Exclusion) GetSinceUnixNano() int64 {
 	if x != nil {
 		return x.SinceUnixNano
@@ -118,15 +110,14 @@ var File_peer_slow_slowpb_slow_proto protoreflect.FileDescriptor
 
 const file_peer_slow_slowpb_slow_proto_rawDesc = "" +
 	"\n" +
-	"\x1bpeer/slow/slowpb/slow.proto\x12\x13shardwell.health.v1\"\xd5\x01\n" +
+	"\x1bpeer/slow/slowpb/slow.proto\x12\x13shardwell.health.v1\"\xb1\x01\n" +
 	"\tExclusion\x12\x16\n" +
 	"\x06member\x18\x01 \x01(\tR\x06member\x12\x14\n" +
 	"\x05scope\x18\x02 \x01(\tR\x05scope\x12\x14\n" +
 	"\x05cause\x18\x03 \x01(\tR\x05cause\x12\x16\n" +
-	"\x06factor\x18\x04 \x01(\x01R\x06factor\x12(\n" +
-	"\x10usual_pace_nanos\x18\x05 \x01(\x03R\x0eusualPaceNanos\x12&\n" +
+	"\x06factor\x18\x04 \x01(\x01R\x06factor\x12&\n" +
 	"\x0fsince_unix_nano\x18\x06 \x01(\x03R\rsinceUnixNano\x12\x1a\n" +
-	"\brelapses\x18\a \x01(\rR\brelapsesB1Z/github.com/shardwell/shardwell/peer/slow/slowpbb\x06proto3"
+	"\brelapses\x18\a \x01(\rR\brelapsesJ\x04\b\x05\x10\x06B1Z/github.com/shardwell/shardwell/peer/slow/slowpbb\x06proto3"
 
 var (
 	file_peer_slow_slowpb_slow_proto_rawDescOnce sync.Once
