@@ -51,7 +51,7 @@ Cached data of unchanged objects is kept. DIR is a directory in a mount; this fo
 		if err != nil {
 			return err
 		}
-		fmt.Fprintf(s.err, "invalidated %d metadata entries under %s\n", result.Invalidated, args[0])
+		fmt.Fprintf(s.err, "invalidated %d metadata entries under %s\n", result.Invalidated, printable.String(args[0]))
 		if len(result.Deferred) > 0 {
 			fmt.Fprintf(s.err,
 				"warning: these nodes did not respond and may serve old metadata until they reconnect: %s\n",

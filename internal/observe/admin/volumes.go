@@ -101,5 +101,5 @@ func (m Metric) perVolume(collect func(*scrape, *accounting.Group)) Metric {
 }
 
 func (s *scrape) emitSeconds(d time.Duration, labels ...string) {
-	s.ch <- prometheus.MustNewConstMetric(s.desc, s.valueType, d.Seconds(), labels...)
+	s.ch <- prometheus.MustNewConstMetric(s.desc, s.valueType, d.Seconds(), escaped(labels)...)
 }
