@@ -123,6 +123,8 @@ func TestRollingUpgradeCanBeUndoneWhileInUse(t *testing.T) {
 	}
 	holder.do(`f.write(" and after"); f.close()`)
 	locked.want("state", "before and after")
+	// The check waits until the ring includes the node that was restarted last. Until then, reads would avoid it.
+	s.alice.run(0, "8.0 MiB cached", "shardwell warm data/train --check")
 	s.Origin.Reset()
 	s.alice.run(0, "", "cat data/train/* >/dev/null")
 	wantOrigin(t, s.Origin, 0, "a rollback")

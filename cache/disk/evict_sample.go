@@ -63,7 +63,7 @@ func (r *reclaimer) findVictims(ctx context.Context) {
 	r.copies = victims{list: slices.Compact(s.copies.Victims()), walkAfter: r.copies.walkAfter}
 	r.owned = victims{list: slices.Compact(s.owned.Victims()), walkAfter: r.owned.walkAfter}
 	r.fresh = true
-	isPinned := func(c evict.Candidate) bool { return c.Class == evict.Pinned }
+	isPinned := func(c evict.Candidate) bool { return c.Class == evict.Pinned && !c.Surplus }
 	if len(r.copies.list) > 0 || (len(r.owned.list) > 0 && !isPinned(r.owned.list[0])) {
 		r.pinnedPrefixes = 0
 	}
@@ -125,6 +125,14 @@ func (r *reclaimer) offerLarge(s *sample) {
 	}
 }
 
+// Sharing is an optional interface of a [Policy] that divides the cache among tenants and pins.
+type Sharing interface {
+	// Holder returns the tenant at whose cost a mounted object is evicted.
+	Holder(obj chunk.Object) evict.Holder
+	// IsSurplus returns [evict.Candidate.Surplus] for a pinned object.
+	IsSurplus(obj chunk.Object) bool
+}
+
 // offer submits an object's copies and its owned part as eviction candidates, and returns its class.
 func (r *reclaimer) offer(m measured, s *sample) evict.Class {
 	s.bytes += m.use.total.Bytes
@@ -150,6 +158,12 @@ func (r *reclaimer) offer(m measured, s *sample) evict.Class {
 		c.Class, c.Rank = p.ClassifyStored(obj, c.ID, c.LastUse)
 		if c.Class > evict.Stale && !hasCopies && !r.ownsAny(obj, c.ID) {
 			c.Class = evict.Copy // it has been handed over to its new owner
+		}
+		if sharing, ok := p.(Sharing); ok {
+			if c.Class == evict.Protected {
+				c.Holder = sharing.Holder(obj)
+			}
+			c.Surplus = c.Class == evict.Pinned && sharing.IsSurplus(obj)
 		}
 	}
 	s.owned.Offer(c)

@@ -60,6 +60,8 @@ type Demand struct {
 	UnreadSince int64 // mounted data that was last read before this time gives way, except for the newest saves
 	ForSave     bool  // the oldest unread saves give way if saves exceed their share, and other mounted data if not
 
+	SurplusSince int64 // surplus pinned data that was last read before this time gives way
+
 	OlderThan int64 // owned data that was read at this time or later stays, whatever its class
 }
 
@@ -87,6 +89,7 @@ func NewDemand(class Class, a Arrival, expiry int64, past Past) Demand {
 			d.Expiry = 0
 			d.SaveExpiry = expiry
 			d.UnreadSince = past.BeforeLast
+			d.SurplusSince = past.Last
 		}
 	case Save:
 		d.ForSave = class >= Protected
@@ -147,7 +150,7 @@ func (d Demand) allows(c *Candidate, t tier, s Situation) bool {
 	switch {
 	case d.OlderThan != 0 && t >= tierUnused && c.LastUse >= d.OlderThan:
 		return false
-	case c.Class <= d.UpTo:
+	case c.Class <= d.UpTo, c.Surplus && c.LastUse < d.SurplusSince:
 		return true
 	case t <= tierUnused:
 		return d.UpTo >= Idle
@@ -173,25 +176,39 @@ type Situation struct {
 type choice struct {
 	*Candidate
 	tier tier
+
+	// These are set only if the choice is by tenant; see [Demand.Plan].
+	tenant string
+	held   int64 // by the tenant, once its older candidates are evicted
 }
 
 // Plan returns the candidates that should be evicted for d, in order. They must be sorted as by [Selection.Victims].
 // The result includes those that are [Candidate.Taken], so that a sample yields the same victims each time.
+//
+// A demand that may evict any mounted data takes it from the tenant who holds most, until another one does.
 func (d Demand) Plan(candidates []Candidate, s Situation) []*Candidate {
 	var choices []choice
 	excess := s.ExcessSaveBytes
+	planned := make(map[string]int64) // by tenant
 	for i := range candidates {
 		c := &candidates[i]
 		t := d.tierOf(c, excess > 0)
 		if c.Mark == UnreadSave && !c.Taken {
 			excess -= c.Bytes
 		}
-		if d.allows(c, t, s) {
-			choices = append(choices, choice{c, t})
+		if !d.allows(c, t, s) {
+			continue
 		}
+		next := choice{Candidate: c, tier: t}
+		if t == tierProtected && d.UpTo >= Protected && c.Holder.Tenant != "" {
+			next.tenant = c.Holder.Tenant
+			next.held = c.Holder.Bytes - planned[next.tenant]
+			planned[next.tenant] += c.Bytes
+		}
+		choices = append(choices, next)
 	}
 	slices.SortStableFunc(choices, func(a, b choice) int {
-		return cmp.Or(cmp.Compare(a.tier, b.tier), cmp.Compare(a.usedAt(), b.usedAt()))
+		return cmp.Or(cmp.Compare(a.tier, b.tier), cmp.Compare(b.held, a.held), cmp.Compare(a.usedAt(), b.usedAt()))
 	})
 	if s.Sampled && len(choices) > 0 {
 		choices = shortlist(choices, s)
@@ -208,7 +225,8 @@ func (d Demand) Plan(candidates []Candidate, s Situation) []*Candidate {
 func shortlist(choices []choice, s Situation) []choice {
 	first := choices[0]
 	alike := 1
-	for alike < len(choices) && choices[alike].tier == first.tier && choices[alike].Rank == first.Rank {
+	isAlike := func(c choice) bool { return c.tier == first.tier && c.Rank == first.Rank && c.tenant == first.tenant }
+	for alike < len(choices) && isAlike(choices[alike]) {
 		alike++
 	}
 	// If new data has replaced most of the old, the older half by number includes some of the new.
@@ -229,8 +247,12 @@ func shortlist(choices []choice, s Situation) []choice {
 // demand that finds no victim in the summary would free little or nothing from all the candidates.
 func Summarize(candidates []Candidate, minBytes int64) (summary []Candidate) {
 	var bytes [Pinned + 1][NumMarks]int64
+	var surplusBytes int64
 	for _, c := range candidates {
 		sum := &bytes[c.Class][c.Mark]
+		if c.Surplus {
+			sum = &surplusBytes
+		}
 		*sum += c.Bytes
 		if *sum >= minBytes {
 			summary = append(summary, c)

@@ -40,6 +40,14 @@ type Candidate struct {
 	InUse   bool
 	Taken   bool          // the caller has tried to evict it
 	Object  *chunk.Object // for the caller's use; may be nil
+	Holder  Holder        // of Protected data; zero if unknown
+	Surplus bool          // it is Pinned, but the pins no longer fit and cannot become complete
+}
+
+// A Holder is a tenant, with the bytes of pinned and protected data that it has on this node.
+type Holder struct {
+	Tenant string
+	Bytes  int64
 }
 
 // usedAt returns when the object was last read, or when its dataset was last mounted if that is later.

@@ -64,6 +64,7 @@ func (r *record) beginsRound(bit uint32) bool {
 type Past struct {
 	Known      bool  // it was downloaded before
 	BeforeLast int64 // when the round before last began (see record); 0 if the block was in only one round
+	Last       int64 // when the round of the block's previous download began; 0 if unknown
 }
 
 // NewHistory returns a History that takes at most the given memory, or a few hundred bytes if that is more. It
@@ -134,15 +135,21 @@ func (h *History) Recall(id chunk.ObjectID, block uint32, now int64) Past {
 	defer h.mu.Unlock()
 	r := h.find(id, block)
 	bit := bitOf(block)
-	switch {
-	case !h.isCurrent(r, now) || r.once&bit == 0:
+	if !h.isCurrent(r, now) || r.once&bit == 0 {
 		return Past{}
-	case r.twice&bit == 0:
-		return Past{Known: true}
-	case r.beginsRound(bit): // that round has not been recorded yet
-		return Past{Known: true, BeforeLast: r.rounds[1]}
 	}
-	return Past{Known: true, BeforeLast: r.rounds[2]}
+	past := Past{Known: true, Last: r.rounds[1]}
+	if r.current&bit != 0 {
+		past.Last = r.rounds[0]
+	}
+	switch {
+	case r.twice&bit == 0:
+	case r.beginsRound(bit): // that round has not been recorded yet
+		past.BeforeLast = r.rounds[1]
+	default:
+		past.BeforeLast = r.rounds[2]
+	}
+	return past
 }
 
 // Knows reports whether any block of an object has been added recently, even if it has been cached since.

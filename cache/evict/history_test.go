@@ -146,13 +146,13 @@ func TestHistoryForgetsAfterFourProtections(t *testing.T) {
 	h, id := NewHistory(1<<20, time.Hour), randomID(newRand(t))
 	h.Add(id, 40, hour)
 	h.Add(id, 40, 2*hour)
-	for now, want := range map[int64]Past{6 * hour: {Known: true, BeforeLast: hour}, 6*hour + 1: {}} {
+	for now, want := range map[int64]Past{6 * hour: {Known: true, BeforeLast: hour, Last: 2 * hour}, 6*hour + 1: {}} {
 		if got := h.Recall(id, 40, now); got != want || h.Knows(id, now) != want.Known {
 			t.Errorf("at %v: the past is %+v, want %+v; known: %t", time.Duration(now), got, want, h.Knows(id, now))
 		}
 	}
 	h.Add(id, 40, 7*hour)
-	if got := h.Recall(id, 40, 7*hour); got != (Past{Known: true}) {
+	if got := h.Recall(id, 40, 7*hour); got != (Past{Known: true, Last: 7 * hour}) {
 		t.Errorf("the past is %+v, want that of a single download", got)
 	}
 }

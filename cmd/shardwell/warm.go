@@ -17,6 +17,7 @@ import (
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/shardwell/shardwell/internal/api/control"
+	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset/pull"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
@@ -56,8 +57,9 @@ A URI names an object or a directory. It may contain braces ({000..127}, {a,b}) 
 (*, ? and [a-z] within a name; ** across directories). A backslash escapes these characters.
 
 DIR is a directory in a mount. It is warmed with the mount's credentials, for as long as the command
-runs, and exits 1 if data is missing. This form needs no privileges. It takes --pin, --check and
---evict, but no placement flags. A user can also release a pin by its URI, with --pin=0.`,
+runs, and exits 1 if data is missing. This form needs no privileges. It takes --pin, --check, --dry-run
+and --evict, but no placement flags. With --evict, it can also be one file. A user can release a pin by
+its URI as well, with --pin=0.`,
 		Example: `  shardwell warm 's3://datasets/imagenet/train-{000000..001023}.tar' --pin=7d
   shardwell warm s3://models/llama/ckpt-4000/ --every-node
   shardwell warm -f shards.txt --check
@@ -69,7 +71,7 @@ runs, and exits 1 if data is missing. This form needs no privileges. It takes --
 	o.bind(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		for _, arg := range args {
-			switch isDir, err := isLocalDir(cmd.Context(), arg); {
+			switch isDir, err := isLocalPath(cmd.Context(), arg, o.evict); {
 			case err != nil:
 				return err
 			case isDir:
@@ -97,6 +99,9 @@ runs, and exits 1 if data is missing. This form needs no privileges. It takes --
 		defer client.Close()
 		if o.owner != "" || (o.unpin && client.IsUser()) {
 			return o.releaseByName(cmd, s, client, args)
+		}
+		if client.IsUser() && len(args) > 0 {
+			return fmt.Errorf("%w: only root may warm a URI: mount it, and give the directory instead", auth.ErrRefused)
 		}
 		if err := o.compareSettings(cmd.Context(), client, cfg); err != nil {
 			return err

@@ -23,14 +23,17 @@ import (
 
 // isLocalDir reports whether an argument of the warm command is a directory rather than a URI. It fails if ctx ends or
 // the mount that contains arg stops responding.
-func isLocalDir(ctx context.Context, arg string) (bool, error) {
+func isLocalDir(ctx context.Context, arg string) (bool, error) { return isLocalPath(ctx, arg, false) }
+
+// isLocalPath is like isLocalDir, but can also accept a file.
+func isLocalPath(ctx context.Context, arg string, allowFile bool) (bool, error) {
 	if strings.Contains(arg, "://") {
 		return false, nil
 	}
 	var isDir bool
 	err := whileResponsive(ctx, arg, control.ResponseTimeout, func() error {
 		info, err := os.Stat(arg)
-		isDir = (err == nil && info.IsDir()) || os.IsPermission(err)
+		isDir = (err == nil && (allowFile || info.IsDir())) || os.IsPermission(err)
 		return nil
 	})
 	return err == nil && isDir, err
@@ -50,13 +53,10 @@ func refuseFlagsExcept(cmd *cobra.Command, message string, allowed ...string) (e
 func (o *warmOptions) runDir(cmd *cobra.Command, s streams, opts *options, args []string) error {
 	o.onDir = true
 	pinned := cmd.Flags().Changed("pin")
-	isPlain := !pinned && !o.check && !o.evict
-	allowed := []string{"force", "pin", "check", "evict"}
+	isPlain := !pinned && !o.check && !o.evict && !o.dryRun
+	allowed := []string{"force", "pin", "check", "evict", "dry-run"}
 	if !isPlain {
 		allowed = append(allowed, "json")
-	}
-	if o.evict {
-		allowed = append(allowed, "dry-run")
 	}
 	err := cmp.Or(refuseFlagsExcept(cmd, "a directory: remove it, or give a URI as root", allowed...),
 		exactArgs("DIR")(cmd, args))
@@ -68,6 +68,9 @@ func (o *warmOptions) runDir(cmd *cobra.Command, s streams, opts *options, args 
 	}
 	if err := o.refuseUnusedFlags(cmd); err != nil {
 		return err
+	}
+	if o.dryRun && o.unpin && !o.evict {
+		return usagef("--dry-run does not apply to --pin=0: remove it")
 	}
 	cfg, err := opts.load()
 	if err != nil {

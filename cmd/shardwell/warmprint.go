@@ -84,6 +84,10 @@ func printLoaded(s streams, result *warm.Status, took time.Duration) error {
 // printPin says how long the selection is pinned, if it is, and how much of a user's limit is in use.
 func printPin(s streams, result *warm.Status) {
 	if result.PinnedUntil == nil {
+		if result.PinLimitBytes > 0 {
+			fmt.Fprintf(s.err, "not pinned; pins take %s of the limit of %s\n", size(result.PinUsedBytes),
+				size(result.PinLimitBytes))
+		}
 		return
 	}
 	fmt.Fprintf(s.err, "pinned until %s", result.PinnedUntil.AsTime().Local().Format(time.DateTime))

@@ -18,8 +18,8 @@ func checkUsers(c Config) *problem {
 		what := fmt.Sprintf("%d is not between 0 and 100", c.UserPinPercent)
 		return &problem{[]string{"user-pin-percent"}, what, "give a percentage"}
 	}
-	if len(c.AllowUsers) == 0 {
-		return nil
+	if p := checkTeams(c); p != nil || len(c.AllowUsers) == 0 {
+		return p
 	}
 	// Names are not accepted, because a static binary cannot resolve those of a directory service.
 	for option, entries := range map[string][]string{

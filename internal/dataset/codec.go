@@ -1,6 +1,9 @@
 package dataset
 
 import (
+	"cmp"
+	"strings"
+
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/cache/evict/evictpb"
 	"github.com/shardwell/shardwell/internal/dataset/datasetpb"
@@ -22,10 +25,11 @@ func EncodeRule(r Rule) *datasetpb.Rule {
 		Dataset:       evictpb.EncodeDataset(r.Dataset),
 		Snapshot:      []byte(r.Snapshot),
 		Files:         []byte(r.Files),
-		Tenant:        []byte(r.Tenant),
+		Tenant:        []byte(r.Account()),
 		Job:           []byte(r.Job),
 		Name:          []byte(r.Name),
-		Period:        r.Period,
+		Period:        cmp.Or(r.Until, r.Period),
+		NewestUnix:    r.Newest,
 		Rank:          uint32(r.Rank),
 		Policy:        r.Policy.String(),
 		QuotaBytes:    r.QuotaBytes,
@@ -41,7 +45,7 @@ func EncodeRule(r Rule) *datasetpb.Rule {
 // DecodeRule is the inverse of [EncodeRule]. It does not validate m.
 func DecodeRule(m *datasetpb.Rule) Rule {
 	policy, _ := evict.ParsePolicy(m.GetPolicy()) // the policy of a newer version becomes the default
-	return Rule{
+	r := Rule{
 		Dataset:    evictpb.DecodeDataset(m.GetDataset()),
 		Snapshot:   string(m.GetSnapshot()),
 		Files:      evict.FileSet(m.GetFiles()),
@@ -58,7 +62,16 @@ func DecodeRule(m *datasetpb.Rule) Rule {
 		Bytes:      m.GetReservedBytes(),
 		LimitBytes: m.GetLimitBytes(),
 		Manifest:   DecodeManifestRef(m.GetManifest()),
+		Newest:     m.GetNewestUnix(),
 	}
+	owner, zone, isAccount := strings.Cut(r.Tenant, pinAccountMarker)
+	if isAccount && r.Rank == Pinned {
+		r.Tenant = owner
+		r.LimitZone = zone
+		r.Until = r.Period
+		r.Period = 0
+	}
+	return r
 }
 
 // EncodeManifestRef returns the message for r.

@@ -16,6 +16,11 @@ func TestCodecsKeepEveryField(t *testing.T) {
 		rule := rapid.Make[Rule]().Draw(t, "rule")
 		rule.Policy %= evict.None + 1
 		rule.Dataset.Prefix += "\xff"
+		if rapid.Bool().Draw(t, "is a user's pin") {
+			rule.Rank, rule.Period, rule.Until = Pinned, 0, rule.Until|1
+		} else {
+			rule.Until, rule.LimitZone = 0, ""
+		}
 		if got := DecodeRule(transmit(t, EncodeRule(rule))); got != rule {
 			t.Errorf("rule = %+v", got)
 		}

@@ -1,6 +1,6 @@
 package dataset
 
-// SetPinnedBytes stands for a scan that has found the given bytes under an account's pins.
-func (p *Policy) SetPinnedBytes(account string, bytes int64) {
-	p.setUsage(nil, reservedUsage{{account, Pinned}: bytes})
+// SetPinnedBytes stands for a scan that has found the given bytes under an owner's pins.
+func (p *Policy) SetPinnedBytes(owner string, admitted, added int64) {
+	p.setUsage(nil, nil, map[string]pinnedData{owner: {admitted, added}})
 }

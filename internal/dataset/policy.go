@@ -29,10 +29,15 @@ type Policy struct {
 	StandsInFor func(id string) bool
 
 	handingOver atomic.Pointer[[]*ring.Table] // see SetHandingOver
+	pinFit      atomic.Pointer[pinFit]        // see IsSurplus
 
-	mu       sync.Mutex
-	used     ledger        // owned bytes of datasets that have a quota
-	reserved reservedUsage // as of the latest scan; replaced, never modified
+	mu   sync.Mutex
+	used ledger // owned bytes of datasets that have a quota
+
+	// These are as of the latest scan. They are replaced, never modified.
+	reserved   reservedUsage
+	pinExtents map[string]pinExtent // by owner
+	holdings   holdings
 }
 
 var _ disk.Policy = (*Policy)(nil)
@@ -180,19 +185,21 @@ func (p *Policy) ClassifyStored(obj chunk.Object, id chunk.ObjectID, lastUse int
 	if class < evict.Protected {
 		return class, rank
 	}
-	reserved, pinnedByTenant := p.reservedWithinLimit(rules, obj)
+	standing := p.standingOf(rules, obj)
 	warmedSince := rules.warmedSince(obj)
 	switch {
-	case class == evict.Pinned && (isAdmin || pinnedByTenant):
+	case class == evict.Pinned && (isAdmin || standing.pinned):
 		return evict.Pinned, rank
 	case p.onlyLRU(obj, id):
 		return evict.Recent, rank
-	case reserved, warmedSince != 0 && lastUse >= warmedSince:
+	case standing.reserved, warmedSince != 0 && lastUse >= warmedSince:
 		return evict.Reserved, rank
 	case warmedSince != 0 && !rules.isProtectedByMount(obj):
 		// A warm-up claims prefixes, which can also cover deleted files and ones that it has not selected. What it
 		// has not reached must therefore be able to make room for it, though after other data of the same class.
 		return evict.Recent, warmedSince
+	case standing.outgrown && !rules.isProtectedByMount(obj):
+		return evict.Recent, 0
 	}
 	return evict.Protected, warmedSince
 }

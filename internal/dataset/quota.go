@@ -203,8 +203,10 @@ func (p *Policy) Freed(obj chunk.Object, n int64) {
 }
 
 // setUsage replaces the running balances, which miss evictions, with the result of a scan.
-func (p *Policy) setUsage(used ledger, reserved reservedUsage) {
+func (p *Policy) setUsage(used ledger, reserved reservedUsage, pinned map[string]pinnedData) {
+	extents := p.pinBudget(p.Registry.view.Load()).extents(pinned)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.used, p.reserved = used, reserved
+	p.pinExtents = extents
 }

@@ -28,6 +28,7 @@ import (
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/cache/evict"
 	"github.com/shardwell/shardwell/objstore/chunk"
+	"github.com/shardwell/shardwell/peer/member"
 	"github.com/shardwell/shardwell/peer/replicated"
 	"github.com/shardwell/shardwell/peer/ring"
 )
@@ -54,6 +55,10 @@ type Config struct {
 	Overlay *replicated.Overlay
 	State   replicated.StateStore
 	Logger  *slog.Logger
+
+	// Members and PinShares determine the limits of pins. They are needed only if there are pins.
+	Members   func() []member.Member
+	PinShares PinShares
 }
 
 type (
@@ -143,7 +148,8 @@ func (r *Registry) update(received []ruleEntry) {
 	if slices.ContainsFunc(received, func(e ruleEntry) bool { return e.Value.isAdmin() && !e.Value.isClaim() }) {
 		r.admin.Save()
 	}
-	if slices.ContainsFunc(received, func(e ruleEntry) bool { return e.Value.IsUserPin() }) {
+	mayBeUserPin := func(e ruleEntry) bool { return e.Value.IsUserPin() || (e.Value.Name != "" && e.TTL == 0) }
+	if slices.ContainsFunc(received, mayBeUserPin) {
 		r.tenants.Save()
 	}
 }

@@ -24,11 +24,11 @@ func (r *Registry) Reservation(name string) (res Rule, active bool) {
 // expires after ttl. Repeating an identical reservation does not extend it.
 //
 // Reserve fails if the table is full or the tenant's reservations would exceed res.LimitBytes. A failed call also
-// removes any existing reservation with the same Name and Zones. Concurrent calls on different members can together
-// exceed the limit.
+// removes any existing reservation with the same Name and Zones, except for a user's pin. Concurrent calls on different
+// members can together exceed the limit.
 func (r *Registry) Reserve(ctx context.Context, res Rule, ttl time.Duration) error {
 	err := r.reserve(res, ttl)
-	if previous, _ := r.Reservation(res.Name); err != nil && previous.Zones == res.Zones {
+	if previous, _ := r.Reservation(res.Name); err != nil && previous.Zones == res.Zones && !res.IsUserPin() {
 		r.Unreserve(res.Name)
 	}
 	if res.IsUserPin() { // nobody renews it
@@ -41,17 +41,16 @@ func (r *Registry) Reserve(ctx context.Context, res Rule, ttl time.Duration) err
 // CheckLimit returns an error if adding res would exceed the tenant's limit on reserved bytes or on the number of
 // reservations. It counts only the reservations that this member knows about.
 func (r *Registry) CheckLimit(res Rule) error {
-	free := res.LimitBytes
-	for _, other := range r.Reservations() {
-		if other.Tenant == res.Tenant && other.Name != res.Name {
-			free = max(0, free-other.Bytes)
-		}
-	}
+	isElsewhere := func(other Rule) bool { return other.Account() != res.Account() || other.Name == res.Name }
+	others := slices.DeleteFunc(slices.Clone(r.Reservations()), isElsewhere)
+	used := accountBytes(others)
+	free := max(0, res.LimitBytes-used)
+	need := accountBytes(append(others, res)) - used
 	size := func(n int64) string { return humanize.IBytes(uint64(n)) }
 	switch {
-	case res.Bytes > free:
+	case need > free:
 		return fmt.Errorf("all copies need %s, but %s has %s left of its limit of %s",
-			size(res.Bytes), res.Owner(), size(free), size(res.LimitBytes))
+			size(need), res.Owner(), size(free), size(res.LimitBytes))
 	case res.tenantSlots(r.Reservations()) > maxTenantReservations:
 		return fmt.Errorf("%s has reached its limit of %d datasets", res.Owner(), maxTenantReservations)
 	}
@@ -87,7 +86,7 @@ func (r Rule) retains(obj chunk.Object, zone string) bool {
 	return r.Dataset.MayNeed(obj, r.Files) && r.Zones.Contains(zone)
 }
 
-// reservedUsage holds the bytes that reservations retain on this node.
+// reservedUsage holds the bytes that reservations retain on this node, except for users' pins.
 //
 // A reservation covers a prefix, but its size is measured only when the prefix is listed. A tenant could retain more by
 // adding objects afterwards and reading them. A node therefore treats a tenant's reservations like mounts if their data
@@ -103,26 +102,46 @@ type reserver struct {
 // reserversOf returns the distinct reservers of obj.
 func (v *view) reserversOf(obj chunk.Object) (all []reserver) {
 	for _, res := range v.reservations {
-		if r := (reserver{res.Tenant, res.Rank}); res.retains(obj, v.zone) && !slices.Contains(all, r) {
+		r := reserver{res.Tenant, res.Rank}
+		if !res.IsUserPin() && res.retains(obj, v.zone) && !slices.Contains(all, r) {
 			all = append(all, r)
 		}
 	}
 	return all
 }
 
-// reservedWithinLimit reports whether tenants that are within their limits have reserved obj, and have pinned it.
-func (p *Policy) reservedWithinLimit(rules *view, obj chunk.Object) (reserved, pinned bool) {
+// A standing is what the tenants' reservations do for an object.
+type standing struct {
+	reserved, pinned bool // by a tenant that is within its limit
+	outgrown         bool // only users' pins cover it, and it exceeds their limits
+}
+
+// standingOf applies the tenants' limits to the reservations that cover obj.
+func (p *Policy) standingOf(rules *view, obj chunk.Object) (s standing) {
 	if len(rules.reservations) == 0 {
-		return false, false
+		return s
 	}
 	p.mu.Lock()
 	used := p.reserved
+	extents := p.pinExtents
 	p.mu.Unlock()
+	var hasUserPin, hasOther bool
 	for _, res := range rules.reservations {
-		if res.retains(obj, rules.zone) && used[reserver{res.Tenant, res.Rank}] <= p.retentionLimit(rules, res) {
-			reserved = true
-			pinned = pinned || res.Rank == Pinned
+		if !res.retains(obj, rules.zone) {
+			continue
 		}
+		var isWithin bool
+		if res.IsUserPin() {
+			hasUserPin = true
+			extent := extents[res.Tenant]
+			isWithin = extent == allFiles || (extent == admittedFiles && !res.isAddition(obj))
+		} else {
+			hasOther = true
+			isWithin = used[reserver{res.Tenant, res.Rank}] <= res.LimitBytes
+		}
+		s.reserved = s.reserved || isWithin
+		s.pinned = s.pinned || (isWithin && res.Rank == Pinned)
 	}
-	return reserved, pinned
+	s.outgrown = hasUserPin && !hasOther && !s.reserved
+	return s
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/shardwell/shardwell/base/printable"
@@ -16,6 +17,7 @@ import (
 const (
 	sampleTimeout   = 10 * time.Second // for the scan
 	recoveryTimeout = 8 * time.Second  // for disks that are down; it covers their next probe
+	recountTimeout  = time.Second      // for the growth of users' pins; a large cache relies on its periodic scan
 )
 
 // A Room is the space that is available for a warm-up in one cache directory, or in memory on a node without disks.
@@ -60,9 +62,12 @@ func (r Room) Footprint(g chunk.Geometry, obj chunk.Object, dataBytes int64) dis
 // over ten seconds, Available extrapolates from the part that it has scanned.
 func (s *Store) Available(ctx context.Context, datasets []evict.Dataset) []Room {
 	layout := s.Policy.Layout
+	s.recountPins(ctx)
+	holders := make(holdings)
+	defer s.Policy.setHoldings(holders) // the warm-up may be about to evict
 	if s.diskless() {
 		room := MemoryRoom(s.MemoryBytes, layout.BlockBytes)
-		count := s.newOccupancy(room, datasets)
+		count := s.newOccupancy(room, datasets, holders)
 		_, _ = s.walk(ctx, nil, count.add) // nothing can fail in memory
 		return []Room{count.result(1)}
 	}
@@ -80,10 +85,20 @@ func (s *Store) Available(ctx context.Context, datasets []evict.Dataset) []Room 
 		}
 		ctx, cancel := context.WithTimeout(ctx, sampleTimeout/time.Duration(len(dirs)))
 		rooms[i].Free = d.Warmable()
-		rooms[i] = s.newOccupancy(rooms[i], datasets).scan(ctx, d)
+		rooms[i] = s.newOccupancy(rooms[i], datasets, holders).scan(ctx, d)
 		cancel()
 	}
 	return rooms
+}
+
+// recountPins scans a small cache, so that data that has just outgrown a user's pin no longer counts as pinned.
+func (s *Store) recountPins(ctx context.Context) {
+	if len(s.Policy.Registry.UserPins()) == 0 || s.isLarge() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, recountTimeout)
+	defer cancel()
+	s.scan(ctx, new(atomic.Int64))
 }
 
 // RetainsOtherThan reports whether data outside ds is protected or pinned. [Store.Available] finds out how much space
@@ -105,10 +120,13 @@ type occupancy struct {
 	selected       disk.Amount // held by the datasets, and not part of total
 	evictable      disk.Amount // held by other data that is not part of total
 	dirs           *UsageCounter
+	holders        holdings // of total
 }
 
-func (s *Store) newOccupancy(empty Room, datasets []evict.Dataset) *occupancy {
-	return &occupancy{store: s, empty: empty, datasets: datasets, dirs: NewUsageCounter(maxOccupantDirs)}
+func (s *Store) newOccupancy(empty Room, datasets []evict.Dataset, holders holdings) *occupancy {
+	return &occupancy{
+		store: s, empty: empty, datasets: datasets, dirs: NewUsageCounter(maxOccupantDirs), holders: holders,
+	}
 }
 
 // scan counts the objects in d, and returns the room that they leave. It extrapolates if the scan ends early.
@@ -150,6 +168,7 @@ func (c *occupancy) add(o storedObject) error {
 	}
 	space := c.empty.Footprint(policy.Layout.Geometry, o.Object, bytes)
 	c.total = c.total.Plus(space)
+	c.holders.add(policy.Registry.view.Load(), o.Object, bytes)
 	if class == evict.Protected && !o.isOpen {
 		c.mounted = c.mounted.Plus(space)
 	}

@@ -22,10 +22,15 @@ type Rule struct {
 	// from other commits of the repository.
 	Files evict.FileSet
 
-	Tenant string // a namespace or an identity; empty for the administrator
+	Tenant string // a namespace, user, team or identity; empty for the administrator
 	Job    string // the ID of the warm-up that holds a claim, if any
 	Name   string // the name of a reservation, unique in the cluster; empty for other rules
 	Period int64  // changes when a reservation is renewed, so that a renewal differs from a repeated request
+
+	// These are set only in a user's pin; see [NewUserPin]. The times are in Unix seconds.
+	Until     int64  // when the pin ends
+	LimitZone string // the zone whose limit the pin counts against
+	Newest    int64  // the latest modification time among the files that Bytes includes; 0 if unknown
 
 	Zones      Zones // the zones in which Rank and Replicas apply; a pin names at most one
 	Rank       Rank
@@ -134,11 +139,11 @@ func (r Rule) slots() int {
 	return 1 + names/nameBytesPerSlot + (len(r.Members)+len(r.Zones)+len(r.Files))/listBytesPerSlot
 }
 
-// tenantSlots returns the slots that the tenant of r would have in rules, with r added.
+// tenantSlots returns the slots that the account of r would have in rules, with r added.
 func (r Rule) tenantSlots(rules []Rule) int {
 	slots := r.slots()
 	for _, other := range rules {
-		if other.Tenant == r.Tenant && other.key() != r.key() {
+		if other.Account() == r.Account() && other.key() != r.key() {
 			slots += other.slots()
 		}
 	}

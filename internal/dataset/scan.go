@@ -16,25 +16,32 @@ func (s *Store) scan(ctx context.Context, scannedBytes *atomic.Int64) Scan {
 	counter := NewUsageCounter(MaxUsageDirs)
 	quotaUsed := make(ledger)
 	reserved := make(reservedUsage)
+	pinned := make(map[string]pinnedData)
+	holders := make(holdings)
 	rooms := s.emptyRooms()
 	result := Scan{Tenants: make(map[string]TenantUsage), UserPins: make(map[string]int64)}
 	unreadable, err := s.walk(ctx, nil, func(o storedObject) error {
+		rules := s.Policy.Registry.view.Load()
 		u := s.usageOf(o)
 		counter.Add(u)
-		result.countUsers(s.Policy.Registry.view.Load(), geometry, o.Object, u)
+		result.countUsers(rules, geometry, o.Object, u)
 		scannedBytes.Add(disk.QuotaBytes(geometry, o.Object, o.bytes))
 		if held := u.PinnedBytes + u.ProtectedBytes; held > 0 {
 			room := s.roomFor(rooms, o)
 			room.Free = room.Free.Minus(room.Footprint(geometry, o.Object, held))
+			holders.add(rules, o.Object, held)
 		}
 		quotaUsed.add(s.Policy.quotas(o.Object), o.id, disk.QuotaBytes(geometry, o.Object, u.OwnedBytes))
-		for _, r := range s.Policy.Registry.view.Load().reserversOf(o.Object) {
-			reserved[r] += disk.QuotaBytes(geometry, o.Object, s.retainedBytes(o))
+		retained := func() int64 { return disk.QuotaBytes(geometry, o.Object, s.retainedBytes(o)) }
+		for _, r := range rules.reserversOf(o.Object) {
+			reserved[r] += retained()
 		}
+		rules.countPinned(pinned, o.Object, retained)
 		return nil
 	})
 	if err == nil {
-		s.Policy.setUsage(quotaUsed, reserved)
+		s.Policy.setUsage(quotaUsed, reserved, pinned)
+		s.Policy.setHoldings(holders)
 	}
 	result.Usage = counter.Usage()
 	result.Incomplete = err != nil || unreadable > 0

@@ -94,14 +94,16 @@ func NewScanner(store *Store) *Scanner {
 		rules := store.Policy.Registry.view.Load()
 		return len(rules.quotas) > 0 || len(rules.reservations) > 0
 	}
-	isLarge := func() bool {
-		var files int64
-		for _, d := range store.Disks.Dirs() {
-			files += d.Files()
-		}
-		return files > maxAwaitedFiles
+	return &Scanner{scan: store.scan, needsScans: needsScans, isLarge: store.isLarge, wake: make(chan struct{}, 1)}
+}
+
+// isLarge reports whether the cache has more than maxAwaitedFiles.
+func (s *Store) isLarge() bool {
+	var files int64
+	for _, d := range s.Disks.Dirs() {
+		files += d.Files()
 	}
-	return &Scanner{scan: store.scan, needsScans: needsScans, isLarge: isLarge, wake: make(chan struct{}, 1)}
+	return files > maxAwaitedFiles
 }
 
 // Usage returns the result of the latest scan, which the caller must not modify. known is false if there is no recent
@@ -119,6 +121,16 @@ func (s *Scanner) Usage(ctx context.Context) (_ Usage, known bool, _ error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.latest.Usage, time.Now().Before(s.outdated), nil
+}
+
+// UserPins is like [Scanner.Usage] for Scan.UserPins. It returns nil if there is no recent result.
+func (s *Scanner) UserPins(ctx context.Context) map[string]int64 {
+	if _, known, _ := s.Usage(ctx); !known {
+		return nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.latest.UserPins
 }
 
 // Renew requests a scan, unless the limit on the disks' time would delay it by over 20 seconds.

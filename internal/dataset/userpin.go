@@ -11,43 +11,46 @@ import (
 	"github.com/shardwell/shardwell/cache/evict"
 )
 
-// A user's pin is a reservation of rank [Pinned] that no client renews. It holds no credentials. Its Tenant is an
-// account for the owner's pins in one zone, so that they share a limit with none of the owner's other reservations.
+// A user's pin is a reservation of rank [Pinned] that no client renews. It holds no credentials. Its Tenant is the user
+// or team that owns it.
 
 // pinAccountMarker separates the owner from the zone in the name of an account. It is in upper case, unlike the name
 // of any Dataset.
 const pinAccountMarker = "/PINS@"
 
-// maxPinSkew bounds a node's part of a user's pins, as a multiple of its even share of their limit. Files are placed
-// whole, so the shares are uneven.
-const maxPinSkew = 2
-
-// PinAccount returns the Rule.Tenant of an owner's pins in a zone.
-func PinAccount(owner, zone string) string { return owner + pinAccountMarker + zone }
-
 // NewUserPin returns the pin of an owner on ds, without its size and limit. A later pin on ds replaces it.
 func NewUserPin(owner, zone string, ds evict.Dataset, until time.Time) Rule {
-	account := PinAccount(owner, zone)
+	pin := Rule{Dataset: ds, Tenant: owner, LimitZone: zone, Rank: Pinned, Until: until.Unix()}
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q", ds))
-	return Rule{
-		Dataset: ds, Tenant: account, Name: fmt.Sprintf("%s/%x", account, sum[:8]), Rank: Pinned, Period: until.Unix(),
-	}
+	pin.Name = fmt.Sprintf("%s/%x", pin.Account(), sum[:8])
+	return pin
 }
 
-// IsUserPin reports whether r, or the key of a removed rule, comes from [NewUserPin].
-func (r Rule) IsUserPin() bool { return strings.Contains(r.Name, pinAccountMarker) }
+// IsUserPin reports whether r comes from [NewUserPin].
+func (r Rule) IsUserPin() bool { return r.Until != 0 }
+
+// Account returns the name of the limit that r counts against. An owner's pins in one zone share a limit with none of
+// the owner's other reservations.
+func (r Rule) Account() string {
+	if r.IsUserPin() {
+		return r.Tenant + pinAccountMarker + r.LimitZone
+	}
+	return r.Tenant
+}
+
+const reloadSuffix = pinAccountMarker + "/reload"
+
+// ReloadTenant returns the tenant for the reloads of an owner's pins, which count against no other limit.
+func ReloadTenant(owner string) string { return owner + reloadSuffix }
 
 // Owner returns the tenant for whom r exists.
-func (r Rule) Owner() string {
-	owner, _, _ := strings.Cut(r.Tenant, pinAccountMarker)
-	return owner
-}
+func (r Rule) Owner() string { return strings.TrimSuffix(r.Tenant, reloadSuffix) }
 
 // UserPins returns the active pins of all users, sorted by owner.
 func (r *Registry) UserPins() (pins []Pin) {
 	for _, res := range r.Reservations() {
 		if res.IsUserPin() {
-			pins = append(pins, Pin{res, time.Unix(res.Period, 0)})
+			pins = append(pins, Pin{res, time.Unix(res.Until, 0)})
 		}
 	}
 	return pins
@@ -79,14 +82,3 @@ func (r *Registry) ReleasePins(ctx context.Context, pins []Rule) {
 
 // Claims returns the claims of all mounts, downloads and warm-ups in all zones.
 func (r *Registry) Claims() []Rule { return slices.Clone(r.view.Load().claims) }
-
-// retentionLimit returns the most bytes that this node retains for the account of res; see [reservedUsage]. No listing
-// ever measures a user's pin again, so a node keeps to its share of the limit.
-func (p *Policy) retentionLimit(rules *view, res Rule) int64 {
-	if !res.IsUserPin() {
-		return res.LimitBytes
-	}
-	limit := float64(rules.pinLimits[res.Tenant])
-	share := p.Layout.Table().OwnedShare(p.Self)
-	return int64(min(limit, maxPinSkew*share*limit+float64(p.Layout.StripeThreshold)))
-}

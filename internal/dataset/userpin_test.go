@@ -23,8 +23,8 @@ func TestNodeKeepsOnlyItsShareOfAUsersLimit(t *testing.T) {
 			t.Fatal(err)
 		}
 		obj := object("d/f")
-		for used, want := range map[int64]evict.Class{limit / 10: evict.Pinned, limit / 2: evict.Protected} {
-			policy.SetPinnedBytes(pin.Tenant, used)
+		for used, want := range map[int64]evict.Class{limit / 10: evict.Pinned, limit / 2: evict.Recent} {
+			policy.SetPinnedBytes(pin.Tenant, used, 0)
 			if class, _ := policy.Classify(obj, obj.ID()); class != want {
 				t.Errorf("with %d bytes, the class is %v, want %v", used, class, want)
 			}

@@ -16,9 +16,13 @@ const RootTenant = "user/0"
 // A User is a tenant who has mounted, warmed or reserved a dataset. The tables keep ended claims until they need their
 // space, so cached data keeps its users after an unmount.
 type User struct {
-	Tenant  string // namespace/NAME or user/ID
+	Tenant  string // namespace/NAME, user/ID or group/ID
 	Dataset evict.Dataset
 	Until   int64 // when the use ended, in Unix nanoseconds; math.MaxInt64 if it lasts
+}
+
+func (u User) usesNow(obj chunk.Object) bool {
+	return u.Until == math.MaxInt64 && u.Dataset.MayCover(obj)
 }
 
 // Users returns the present and former users of all datasets. The caller must not modify them.
@@ -29,7 +33,7 @@ func usersIn(entries []ruleEntry, isLive func(ruleEntry) bool) (users []User) {
 	until := make(map[User]int64)
 	for _, e := range entries {
 		u := User{Tenant: e.Value.Owner(), Dataset: e.Value.Dataset}
-		if !strings.HasPrefix(u.Tenant, "user/") && !strings.HasPrefix(u.Tenant, "namespace/") {
+		if kind, _, _ := strings.Cut(u.Tenant, "/"); kind != "user" && kind != "group" && kind != "namespace" {
 			u.Tenant = RootTenant // which may be known by the identity of some credentials
 		}
 		switch {

@@ -25,15 +25,13 @@ type view struct {
 	claims       []Rule
 	users        []User
 	reservations []Rule
-	pinLimits    map[string]int64 // the highest LimitBytes in each account of users' pins; it grows with the cluster
-	releasing    bool             // some claim is in its release grace period
-	validUntil   time.Time        // the first expiry, or the time to renew claims
+	releasing    bool      // some claim is in its release grace period
+	validUntil   time.Time // the first expiry, or the time to renew claims
 }
 
 func newView(entries []ruleEntry, zone string, serving Zones, now time.Time) *view {
 	v := &view{zone: zone, serving: serving, validUntil: now.Add(ClaimTTL / 10)}
 	v.warmUps = make(map[Rule]int64)
-	v.pinLimits = make(map[string]int64)
 	lastUsed := make(map[evict.Dataset]int64) // orders the eviction of idle datasets
 	applies := func(r Rule) bool { return r.Zones.Contains(zone) || (r.isClaim() && serving.Overlaps(r.Zones)) }
 	v.users = usersIn(entries, func(e ruleEntry) bool { return e.Live(now) })
@@ -101,9 +99,6 @@ func (v *view) index(e ruleEntry) {
 		v.releasing = v.releasing || e.TTL < ClaimTTL
 	case rule.Name != "":
 		v.reservations = append(v.reservations, rule)
-		if rule.IsUserPin() {
-			v.pinLimits[rule.Tenant] = max(v.pinLimits[rule.Tenant], rule.LimitBytes)
-		}
 	case rule.Rank == Pinned:
 		v.pins = append(v.pins, Pin{rule, e.Expires})
 	}

@@ -50,6 +50,7 @@ func (n *Node) openAdmin() (err error) {
 	report.RegisterReporterServer(n.rpc, n.admin)
 	n.contents = contents.New(contents.Config{
 		Endpoint: n.rpc, Scanner: n.usage, Disks: n.disks, Mounts: n.mounts.All, Rules: n.policy.Registry,
+		Zone:    n.cfg.Zone,
 		Members: func() []*report.Member { return n.admin.Status().Members },
 		Locate:  func(u config.URI) (objstore.Bucket, string, error) { return auth.Locate(n.cfg, u) },
 	})

@@ -190,6 +190,8 @@ func (n *Node) buildRetention() error {
 		},
 		Registry: dataset.NewRegistry(dataset.Config{
 			Zone: n.cfg.Zone, Table: history.Current, Overlay: n.overlay, State: n.disks, Logger: n.log,
+			Members:   n.cluster.Group.Members,
+			PinShares: dataset.PinShares{User: int64(n.cfg.UserPinPercent), Teams: n.cfg.TeamPinPercents()},
 		}),
 		Stale:       dataset.NewStaleVersions(n.overlay, n.shares.GoMemLimit),
 		ProtectFor:  time.Duration(n.cfg.ProtectFor),
@@ -366,7 +368,6 @@ func (n *Node) buildLoaders() error {
 		OpenSnapshot: func(ctx context.Context, location string) (*warm.Snapshot, error) {
 			return n.snapshots.OpenForWarm(ctx, n.auth, n.cfg, location)
 		},
-		UserPinPercent: int64(n.cfg.UserPinPercent),
 	})
 	return nil
 }

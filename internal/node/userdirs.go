@@ -99,6 +99,7 @@ func (n *Node) ContentsFor(
 			list := func(ctx context.Context, prefix string) error { return n.tryList(ctx, dir, prefix) }
 			roots = append(roots, contents.Root{Dataset: dir.Dataset, List: list})
 		}
+		req.Teams = n.TeamsOf(user)
 		c, err = n.contents.CollectFor(ctx, auth.UserName(user.UID), roots, req, progress)
 		return err
 	})
@@ -155,8 +156,9 @@ func (n *Node) DoctorFor(ctx context.Context, user *fuse.User, req doctor.Reques
 			tenant := auth.UserName(user.UID)
 			view = doctor.Node{Config: n.cfg, Origins: n.origins}
 			view.Status, err = n.admin.TenantStatus(ctx, tenant)
+			owners := append(n.TeamsOf(user), tenant)
 			view.Pins = slices.DeleteFunc(n.policy.Registry.UserPins(),
-				func(pin dataset.Pin) bool { return pin.Owner() != tenant })
+				func(pin dataset.Pin) bool { return !slices.Contains(owners, pin.Tenant) })
 		}
 		var diagnoseErr error
 		d, diagnoseErr = doctor.DiagnoseMounts(ctx, view, dirs)

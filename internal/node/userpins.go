@@ -17,6 +17,7 @@ import (
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/warm"
 	"github.com/shardwell/shardwell/internal/mount"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // newMountInterval is how often the node looks for new mounts whose pins it should reload.
@@ -32,6 +33,10 @@ func (n *Node) ApplyToDir(
 ) error {
 	return n.doInMount(ctx, user, dir, t.GetForce(), func(ctx context.Context, m *mount.Mount) error {
 		ds := datasetOf(m, dir)
+		isEviction := action == warm.Evict || action == warm.PlanEviction
+		if isEviction && dir != m.Dir && n.isFile(ctx, m, ds.Prefix) {
+			ds.Prefix = strings.TrimSuffix(ds.Prefix, "/")
+		}
 		if user == nil && n.showsOwnCopy(m) { // a pin of the administrator reloads by itself, and serves outages
 			target := &warm.Target{
 				Sources: []string{escapePattern(dataset.URI(ds))}, PinFor: t.GetPinFor(), Force: t.GetForce(),
@@ -40,10 +45,30 @@ func (n *Node) ApplyToDir(
 		}
 		return n.warm.ApplyToDir(ctx, action, warm.Dir{
 			Dataset: ds, Access: func() ([]byte, error) { return accessTo(m, dir) },
-			Owner: actingTenant(m, user), ByAdmin: user == nil,
-			PinFor: t.GetPinFor().AsDuration(), Force: t.GetForce(),
+			Tenant: actingTenant(m, user), Teams: n.TeamsOf(cmp.Or(user, m.User)), ByAdmin: user == nil,
+			PinFor: t.GetPinFor().AsDuration(), Force: t.GetForce(), QuotaBytes: m.Tuning().QuotaBytes,
 		}, report)
 	})
+}
+
+// isFile reports whether m shows a file in place of the directory with the given prefix.
+func (n *Node) isFile(ctx context.Context, m *mount.Mount, prefix string) bool {
+	metadata := m.Principal.Metadata(n.metadata)
+	query := objstore.Query{Bucket: m.Bucket}
+	page, _, err := metadata.List(ctx, query, objstore.ListRequest{Prefix: prefix, Limit: 1})
+	if err != nil || len(page.Objects) > 0 {
+		return false
+	}
+	_, _, err = metadata.Head(ctx, query, strings.TrimSuffix(prefix, "/"))
+	return err == nil
+}
+
+// TeamsOf returns the teams of a user, who may be nil; see [config.Config.TeamsOf].
+func (n *Node) TeamsOf(user *fuse.User) []string {
+	if user == nil {
+		return nil
+	}
+	return n.cfg.TeamsOf(user.GID, user.Groups)
 }
 
 // ReleasePins implements [control.DirWarmer].
@@ -104,7 +129,7 @@ func (n *Node) reloadUserPins(ctx context.Context) {
 }
 
 func (n *Node) reloadPinsOf(ctx context.Context, m *mount.Mount) {
-	n.warm.ReloadPins(ctx, actingTenant(m, nil), m.Dataset(), func(part evict.Dataset) ([]byte, error) {
+	access := func(part evict.Dataset) ([]byte, error) {
 		if current, _ := n.mounts.Containing(ctx, m.Dir, nil); current != m {
 			return nil, errors.New("the mount has ended")
 		}
@@ -112,5 +137,8 @@ func (n *Node) reloadPinsOf(ctx context.Context, m *mount.Mount) {
 			return nil, errors.New("the pins of all users no longer fit in the zone's cache")
 		}
 		return accessTo(m, pathOf(m, part))
-	})
+	}
+	for _, owner := range append(n.TeamsOf(m.User), actingTenant(m, nil)) {
+		n.warm.ReloadPins(ctx, owner, m.Dataset(), access)
+	}
 }

@@ -111,7 +111,7 @@ func (n *Node) limitBesideDatasets(tenant string, quota int64) int64 {
 	var reserved int64
 	limit := int64(math.MaxInt64)
 	for _, r := range n.policy.Registry.Reservations() {
-		if r.Tenant == tenant {
+		if r.Account() == tenant {
 			reserved += r.Bytes
 			limit = min(limit, r.LimitBytes)
 		}

@@ -39,6 +39,8 @@ type Users struct {
 // symbolic links in them.
 type UserNode interface {
 	DirWarmer
+	// TeamsOf returns the tenants of the teams whose pins the user may manage.
+	TeamsOf(user *fuse.User) []string
 	// Mount is [Node.Mount].
 	Mount(ctx context.Context, req mount.Request) (mount.Reply, error)
 	// UmountFor unmounts dir like [Node.Umount], but returns [auth.ErrRefused] unless the mount belongs to user.
@@ -198,12 +200,24 @@ func (h *userHandlers) ApplyToDir(in *controlpb.DirActionRequest, out controlpb.
 }
 
 func (h *userHandlers) ReleasePins(ctx context.Context, in *controlpb.ReleasePinsRequest) (*warm.Status, error) {
-	own := auth.UserName(userFrom(ctx).UID)
-	if in.GetOwner() != "" && in.GetOwner() != own {
-		return nil, toWire(refusal("only root may release the pins of another user"))
+	user := userFrom(ctx)
+	owners := append(h.Node.TeamsOf(user), auth.UserName(user.UID))
+	if owner := in.GetOwner(); slices.Contains(owners, owner) {
+		owners = []string{owner}
+	} else if owner != "" {
+		return nil, toWire(refusal("only root may release the pins of another user or team"))
 	}
-	status, err := h.Node.ReleasePins(ctx, own, in.GetUris())
-	return status, toWire(err)
+	total := new(warm.Status)
+	for _, owner := range owners {
+		status, err := h.Node.ReleasePins(ctx, owner, in.GetUris())
+		if err != nil {
+			return nil, toWire(err)
+		}
+		total.Unpinned += status.GetUnpinned()
+		total.RemovedPins = append(total.RemovedPins, status.GetRemovedPins()...)
+		total.OtherPins = append(total.OtherPins, status.GetOtherPins()...)
+	}
+	return total, nil
 }
 
 // userFrom returns the caller of the RPC in ctx.

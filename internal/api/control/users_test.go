@@ -18,6 +18,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/base/machinetest"
+	"github.com/shardwell/shardwell/fuse"
 	"github.com/shardwell/shardwell/internal/api/control/controlpb"
 	"github.com/shardwell/shardwell/internal/auth"
 	"github.com/shardwell/shardwell/internal/mount"
@@ -42,6 +43,8 @@ func (r mountRecorder) Mount(_ context.Context, req mount.Request) (mount.Reply,
 }
 
 // serveForUsers starts a server that admits admittedUID, and returns its socket for users.
+func (mountRecorder) TeamsOf(*fuse.User) []string { return nil }
+
 func serveForUsers(t *testing.T, node UserNode, limits *budget.Budget) string {
 	t.Helper()
 	socket := reachableSocket(t)

@@ -169,10 +169,10 @@ type Rule struct {
 	Dataset       *evictpb.Dataset       `protobuf:"bytes,1,opt,name=dataset,proto3" json:"dataset,omitempty"`
 	Snapshot      []byte                 `protobuf:"bytes,2,opt,name=snapshot,proto3" json:"snapshot,omitempty"`
 	Files         []byte                 `protobuf:"bytes,3,opt,name=files,proto3" json:"files,omitempty"`
-	Tenant        []byte                 `protobuf:"bytes,4,opt,name=tenant,proto3" json:"tenant,omitempty"`
+	Tenant        []byte                 `protobuf:"bytes,4,opt,name=tenant,proto3" json:"tenant,omitempty"` // Rule.Account
 	Job           []byte                 `protobuf:"bytes,5,opt,name=job,proto3" json:"job,omitempty"`
 	Name          []byte                 `protobuf:"bytes,6,opt,name=name,proto3" json:"name,omitempty"`
-	Period        int64                  `protobuf:"varint,7,opt,name=period,proto3" json:"period,omitempty"`
+	Period        int64                  `protobuf:"varint,7,opt,name=period,proto3" json:"period,omitempty"` // for a user's pin, Rule.Until
 	Rank          uint32                 `protobuf:"varint,8,opt,name=rank,proto3" json:"rank,omitempty"`
 	Policy        string                 `protobuf:"bytes,9,opt,name=policy,proto3" json:"policy,omitempty"` // an unknown name means the default
 	QuotaBytes    int64                  `protobuf:"varint,10,opt,name=quota_bytes,json=quotaBytes,proto3" json:"quota_bytes,omitempty"`
@@ -182,6 +182,7 @@ type Rule struct {
 	LimitBytes    int64                  `protobuf:"varint,14,opt,name=limit_bytes,json=limitBytes,proto3" json:"limit_bytes,omitempty"`
 	Manifest      *ManifestRef           `protobuf:"bytes,15,opt,name=manifest,proto3" json:"manifest,omitempty"`
 	Zones         []byte                 `protobuf:"bytes,16,opt,name=zones,proto3" json:"zones,omitempty"`
+	NewestUnix    int64                  `protobuf:"varint,17,opt,name=newest_unix,json=newestUnix,proto3" json:"newest_unix,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -328,6 +329,13 @@ func (x *Rule) GetZones() []byte {
 	return nil
 }
 
+func (x *Rule) GetNewestUnix() int64 {
+	if x != nil {
+		return x.NewestUnix
+	}
+	return 0
+}
+
 type ManifestRef struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Sha256        []byte                 `protobuf:"bytes,1,opt,name=sha256,proto3" json:"sha256,omitempty"`
@@ -391,7 +399,7 @@ const file_internal_dataset_datasetpb_dataset_proto_rawDesc = "" +
 	"\x0fdropped_entries\x18\x01 \x01(\x03R\x0edroppedEntries\"g\n" +
 	"\x14DeferredInvalidation\x125\n" +
 	"\adataset\x18\x01 \x01(\v2\x1b.shardwell.evict.v1.DatasetR\adataset\x12\x18\n" +
-	"\amembers\x18\x02 \x03(\tR\amembers\"\xe5\x03\n" +
+	"\amembers\x18\x02 \x03(\tR\amembers\"\x86\x04\n" +
 	"\x04Rule\x125\n" +
 	"\adataset\x18\x01 \x01(\v2\x1b.shardwell.evict.v1.DatasetR\adataset\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\fR\bsnapshot\x12\x14\n" +
@@ -411,7 +419,9 @@ const file_internal_dataset_datasetpb_dataset_proto_rawDesc = "" +
 	"\vlimit_bytes\x18\x0e \x01(\x03R\n" +
 	"limitBytes\x12=\n" +
 	"\bmanifest\x18\x0f \x01(\v2!.shardwell.dataset.v1.ManifestRefR\bmanifest\x12\x14\n" +
-	"\x05zones\x18\x10 \x01(\fR\x05zones\"D\n" +
+	"\x05zones\x18\x10 \x01(\fR\x05zones\x12\x1f\n" +
+	"\vnewest_unix\x18\x11 \x01(\x03R\n" +
+	"newestUnix\"D\n" +
 	"\vManifestRef\x12\x16\n" +
 	"\x06sha256\x18\x01 \x01(\fR\x06sha256\x12\x1d\n" +
 	"\n" +

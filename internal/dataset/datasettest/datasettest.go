@@ -95,7 +95,7 @@ func (c *Cluster) NewNode(member *rpctest.Node, state *State) *Node {
 		Layout: layout,
 		Registry: dataset.NewRegistry(dataset.Config{
 			Zone: layout.Zone, Table: c.History.Current, Overlay: n.Overlay, State: state,
-			Logger: slog.New(slog.DiscardHandler),
+			Logger: slog.New(slog.DiscardHandler), Members: c.Members, PinShares: dataset.PinShares{User: 20},
 		}),
 		Stale: dataset.NewStaleVersions(n.Overlay, HeapBytes),
 	}

@@ -211,8 +211,9 @@ func describeShortfall(s *warmpb.Shortfall) string {
 		s.Node, float64(s.NeedBytes)/mebibyte, float64(s.AvailableBytes)/mebibyte)
 }
 
-// checkSpace returns a tenant's error that names the worst shortfalls, unless the shares fit.
-func (p *pass) checkSpace(ctx context.Context, a assignment) error {
+// checkSpace returns a tenant's error that names the worst shortfalls, unless the shares fit. Data that is within a
+// guaranteed limit may take the space of mounted data.
+func (p *pass) checkSpace(ctx context.Context, a assignment, isGuaranteed bool) error {
 	short, err := p.shortfalls(ctx, a)
 	if err != nil {
 		return err
@@ -220,9 +221,10 @@ func (p *pass) checkSpace(ctx context.Context, a assignment) error {
 	if !fitWithForce(short) {
 		return noSpaceError(short)
 	}
-	p.evictsMounted = p.target.Force
-	if len(short) > 0 && !p.target.Force {
-		return fmt.Errorf("%w: an administrator can make room with `shardwell warm --force DIR`", noSpaceError(short))
+	p.evictsMounted = p.target.Force || isGuaranteed
+	if len(short) > 0 && !p.evictsMounted {
+		return fmt.Errorf("%w: a pin within its limit makes room, and so does root's `shardwell warm --force DIR`",
+			noSpaceError(short))
 	}
 	return nil
 }

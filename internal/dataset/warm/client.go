@@ -34,6 +34,8 @@ func (s *Service) Sync(ctx context.Context, t *Target) (*Status, error) {
 func (s *Service) SyncUntilCached(
 	ctx context.Context, t *Target, access func() ([]byte, error), report func(*Status) error,
 ) (err error) {
+	s.stats.Running.Add(1)
+	defer s.stats.Running.Add(-1)
 	defer func() {
 		if err := s.Release(context.WithoutCancel(ctx), t.Name); err != nil {
 			s.cfg.Logger.Warn("cannot release a warm-up; its reservation will expire", "name", t.Name, "error", err)

@@ -81,7 +81,7 @@ func withZones(t *testing.T, zones []string, files map[string]int64, test func(*
 					snap, _ := c.snapshots.Load(name)
 					return snap.(*Snapshot), nil
 				},
-				OpenSource: c.openSource, Budget: memory, UserPinPercent: 20,
+				OpenSource: c.openSource, Budget: memory,
 				OpenManifest: c.openManifest, SaveManifest: c.saveManifest,
 				Locate: func(u config.URI) (objstore.Bucket, string, error) { return c.bucket, u.Prefix, nil },
 			})

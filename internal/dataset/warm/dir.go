@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -23,15 +24,29 @@ const sweepPause = 20
 
 // A Dir is a directory of a mount, and the tenant on whose behalf an action is performed there.
 type Dir struct {
-	Dataset evict.Dataset
+	Dataset evict.Dataset // for an eviction, it can also be one file
 	// Access returns the [Target.Access] with the mount's current credentials.
 	Access func() ([]byte, error)
-	Owner  string // of the pins that the action creates or removes
+	Tenant string
+	// Teams lists the tenant's teams. The first one owns the pin that the action creates. Without teams, Tenant does.
+	Teams []string
 	// ByAdmin says that the administrator asks. An eviction then includes mounted data, and names what it spares.
-	ByAdmin bool
-	PinFor  time.Duration // for Load
-	Force   bool          // see Target.Force
+	ByAdmin    bool
+	PinFor     time.Duration // for Load and DryRun
+	QuotaBytes int64         // of the mount, for DryRun; 0 means none
+	Force      bool          // see Target.Force
 }
+
+// owner returns the tenant who owns a new pin.
+func (d Dir) owner() string {
+	if len(d.Teams) > 0 {
+		return d.Teams[0]
+	}
+	return d.Tenant
+}
+
+// owners returns the tenants whose pins the action may release.
+func (d Dir) owners() []string { return append([]string{d.Tenant}, d.Teams...) }
 
 // A dirPass is one action on a [Dir]. It runs on the caller's node, and ends with the call.
 type dirPass struct {
@@ -41,14 +56,14 @@ type dirPass struct {
 }
 
 // ApplyToDir performs an action on a directory in this node's zone, and reports like [Service.Apply]. The actions are
-// Load, which pins the directory, Check, Unpin, Evict and PlanEviction. All but Unpin list the directory with the
-// mount's credentials, and fail if the origin refuses them.
+// Load, which pins the directory, DryRun, Check, Unpin, Evict and PlanEviction. All but Unpin list the directory with
+// the mount's credentials, and fail if the origin refuses them.
 func (s *Service) ApplyToDir(ctx context.Context, action Action, dir Dir, report func(*Status) error) error {
 	if err := s.prepare(ctx, action); err != nil {
 		return err
 	}
 	cfg := *s.cfg
-	target := &Target{Tenant: dir.Owner, Zones: []string{cfg.Policy.Layout.Zone}, Force: dir.Force}
+	target := &Target{Tenant: dir.Tenant, Zones: []string{cfg.Policy.Layout.Zone}, Force: dir.Force}
 	p := &dirPass{dir: dir, service: s}
 	p.pass = pass{inventory: newInventory(&cfg, target), status: &Status{}}
 	action = p.startDryRun(action)
@@ -56,7 +71,7 @@ func (s *Service) ApplyToDir(ctx context.Context, action Action, dir Dir, report
 	case Unpin:
 		p.releasePins(ctx)
 		return report(p.status)
-	case Load, Check, Evict:
+	case Load, DryRun, Check, Evict:
 	default:
 		return &config.Error{What: fmt.Sprintf("the action %q does not apply to a directory", action)}
 	}
@@ -76,7 +91,7 @@ func (s *Service) ApplyToDir(ctx context.Context, action Action, dir Dir, report
 	}
 	defer src.Close()
 	cfg.Metadata = src.Metadata
-	group := cfg.Budget.Open(dir.Owner)
+	group := cfg.Budget.Open(dir.Tenant)
 	defer group.Close()
 	if err := p.list(ctx, src, group.Account(budget.Memory)); err != nil {
 		return err
@@ -88,6 +103,8 @@ func (s *Service) ApplyToDir(ctx context.Context, action Action, dir Dir, report
 		err = fmt.Errorf("no objects under %s", dataset.URI(p.dir.Dataset))
 	case action == Check:
 		err = p.check(ctx)
+	case action == DryRun:
+		err = p.plan(ctx)
 	default:
 		err = p.pin(ctx, report)
 	}
@@ -101,11 +118,19 @@ func (s *Service) ApplyToDir(ctx context.Context, action Action, dir Dir, report
 func (p *dirPass) list(ctx context.Context, src *Source, memory *budget.Account) error {
 	var failure error
 	r := newResolver(p.cfg, memory, func(m *Missing) { failure = errorFor(m) })
-	if _, err := r.addDir(ctx, src.Bucket, src.Prefix); err != nil {
+	prefix := src.Prefix
+	var err error
+	if p.dir.Dataset.IsDir() {
+		_, err = r.addDir(ctx, src.Bucket, prefix)
+	} else {
+		prefix = strings.TrimSuffix(prefix, "/")
+		err = r.addKey(ctx, src.Bucket, prefix, false)
+	}
+	if err != nil {
 		return err
 	}
 	r.reportLinks()
-	p.dir.Dataset = evict.Dataset{Origin: src.Bucket.Origin, Bucket: src.Bucket.Name, Prefix: src.Prefix}
+	p.dir.Dataset = evict.Dataset{Origin: src.Bucket.Origin, Bucket: src.Bucket.Name, Prefix: prefix}
 	p.objects = &r.objects
 	p.datasets = []evict.Dataset{p.dir.Dataset}
 	if failure != nil || p.objects.len() == 0 {
@@ -135,8 +160,35 @@ func (p *dirPass) check(ctx context.Context) error {
 		p.record(o)
 		return false
 	})
+	if err == nil {
+		p.remeasure(ctx)
+	}
 	p.describePins()
 	return err
+}
+
+// plan reports the placement, and fails if a pin or a warm-up of the directory would be refused.
+func (p *dirPass) plan(ctx context.Context) error {
+	all, err := p.assign()
+	if err != nil {
+		return err
+	}
+	p.track(all)
+	p.listShares()
+	if p.dir.PinFor != 0 {
+		if _, err := p.admitPin(); err != nil {
+			return err
+		}
+		return p.checkSpace(ctx, all, p.isGuaranteed())
+	}
+	if p.dir.QuotaBytes > 0 {
+		res := dataset.Rule{Tenant: p.dir.Tenant, LimitBytes: p.dir.QuotaBytes}
+		p.measure(&res, p.objects, int64(len(p.zones)))
+		if err := p.registry.CheckLimit(res); err != nil {
+			return err
+		}
+	}
+	return p.checkSpace(ctx, all, false)
 }
 
 // evict removes the owner's pins in the directory, and the data that nobody else has mounted or pinned.
@@ -152,7 +204,9 @@ func (p *dirPass) evict(ctx context.Context) error {
 		return err
 	}
 	p.objects = listing
-	p.status.CachedBytes += p.releaseDeleted(ctx, nil)
+	if p.dir.Dataset.IsDir() {
+		p.status.CachedBytes += p.releaseDeleted(ctx, nil)
+	}
 	return ctx.Err()
 }
 
@@ -160,17 +214,17 @@ func (p *dirPass) evict(ctx context.Context) error {
 func (p *dirPass) spareOthers() {
 	rules := p.lastingRules()
 	if !p.dir.ByAdmin {
-		isOwn := func(r dataset.Rule) bool { return r.Tenant == p.dir.Owner }
+		isOwn := func(r dataset.Rule) bool { return r.Tenant == p.dir.Tenant }
 		rules = append(rules, slices.DeleteFunc(p.registry.Claims(), isOwn)...)
 	}
 	rules = slices.DeleteFunc(rules, func(r dataset.Rule) bool {
-		isReload := r.Tenant == reloadTenant(p.dir.Owner)
+		isReload := r.Owner() != r.Tenant && slices.Contains(p.dir.owners(), r.Owner())
 		return isReload || slices.Contains(p.unpinned, r)
 	})
 	p.spared = p.exemptionsIn(p.datasets, rules)
 	p.spared.allScopes = true
 	if !p.dir.ByAdmin {
-		p.spared.viewer = p.dir.Owner
+		p.spared.viewers = p.dir.owners()
 	}
 }
 
@@ -188,7 +242,7 @@ func (p *dirPass) releaseDeleted(ctx context.Context, renewed []evict.Dataset) (
 		err = p.service.userSweeps.run(sweep)
 	}
 	if err != nil { // the error may name the pins of others
-		p.cfg.Logger.Warn("deleted files may stay cached", "tenant", p.dir.Owner, "error", err)
+		p.cfg.Logger.Warn("deleted files may stay cached", "tenant", p.dir.Tenant, "error", err)
 		p.status.Kept = addNote(p.status.Kept, "any deleted files, which cannot be searched for now")
 	}
 	return released
@@ -224,8 +278,8 @@ func (l *sweepLimiter) run(sweep func() error) error {
 // releasePins removes the owner's pins in the directory, and names those that still cover it.
 func (p *dirPass) releasePins(ctx context.Context) {
 	zones := p.zoneSet(p.zones...)
-	for _, pin := range pinsOf(p.registry, p.dir.Owner) {
-		isInside := p.dir.Dataset.Contains(pin.Dataset)
+	for _, pin := range pinsOf(p.registry, p.dir.owners()...) {
+		isInside := p.dir.Dataset.IsDir() && p.dir.Dataset.Contains(pin.Dataset)
 		switch {
 		case !isInside && !pin.Dataset.Contains(p.dir.Dataset):
 		case !zones.Overlaps(pin.Zones):

@@ -9,7 +9,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/dustin/go-humanize"
 	"google.golang.org/protobuf/types/known/durationpb"
 
 	"github.com/shardwell/shardwell/cache/evict"
@@ -18,17 +17,15 @@ import (
 	"github.com/shardwell/shardwell/peer/rpc/protoconv"
 )
 
-const (
-	// maxUserPin bounds how long a user keeps a pin after losing access to its data.
-	maxUserPin = 30 * 24 * time.Hour
-	// allUsersPinPercent is the part of a zone's cache that the pins of all users may take together, unless one user
-	// may take more. The rest stays available to jobs that pin nothing.
-	allUsersPinPercent = 75
-)
+// maxUserPin bounds how long a user keeps a pin after losing access to its data.
+const maxUserPin = 30 * 24 * time.Hour
 
-func pinsOf(registry *dataset.Registry, owner string) []dataset.Pin {
-	return slices.DeleteFunc(registry.UserPins(), func(pin dataset.Pin) bool { return pin.Owner() != owner })
+func pinsOf(registry *dataset.Registry, owners ...string) []dataset.Pin {
+	return slices.DeleteFunc(registry.UserPins(), func(p dataset.Pin) bool { return !slices.Contains(owners, p.Tenant) })
 }
+
+// isGuaranteed reports whether the owner has a limit. The administrator has none, and needs force to evict mounted data.
+func (p *dirPass) isGuaranteed() bool { return p.dir.owner() != dataset.RootTenant }
 
 // pin reserves the directory for its owner, and loads what is missing. A refusal leaves an earlier pin as it was.
 func (p *dirPass) pin(ctx context.Context, report func(*Status) error) error {
@@ -47,7 +44,7 @@ func (p *dirPass) pin(ctx context.Context, report func(*Status) error) error {
 	if err != nil {
 		return err
 	}
-	if err := p.checkSpace(ctx, todo); err != nil {
+	if err := p.checkSpace(ctx, todo, p.isGuaranteed()); err != nil {
 		return err
 	}
 	previous, isRenewal := p.registry.Reservation(pin.Name)
@@ -59,6 +56,8 @@ func (p *dirPass) pin(ctx context.Context, report func(*Status) error) error {
 	if err := p.storePin(ctx, pin); err != nil {
 		return err
 	}
+	p.service.stats.Running.Add(1)
+	defer p.service.stats.Running.Add(-1)
 	p.status.Phase = PhaseWarming
 	z := zonePass{pass: p.pass, zoneHistory: new(zoneHistory), todo: todo}
 	if err := z.repair(ctx); err != nil {
@@ -79,53 +78,61 @@ func (p *dirPass) admitPin() (dataset.Rule, error) {
 		what := fmt.Sprintf("%v is not between 0 and %d days", p.dir.PinFor, longest/(24*time.Hour))
 		return dataset.Rule{}, &config.Error{What: what, Where: "--pin"}
 	}
-	pin := dataset.NewUserPin(p.dir.Owner, p.layout.Zone, p.dir.Dataset, time.Now().Add(p.dir.PinFor))
+	pin := dataset.NewUserPin(p.dir.owner(), p.layout.Zone, p.dir.Dataset, time.Now().Add(p.dir.PinFor))
 	if previous, active := p.registry.Reservation(pin.Name); active {
-		pin.Period = max(pin.Period, previous.Period)
+		pin.Until = max(pin.Until, previous.Until)
 	}
 	pin.Zones = p.zoneSet(p.zones...)
+	return p.fitToListing(pin)
+}
+
+// fitToListing returns pin with the size of the listing, and an error if that exceeds a limit.
+func (p *dirPass) fitToListing(pin dataset.Rule) (dataset.Rule, error) {
+	pin.Bytes = 0
+	pin.Newest = 0
 	p.measure(&pin, p.objects, int64(len(p.zones)))
-	capacity := p.capacityBytes()
-	pin.LimitBytes = p.pinLimit(capacity)
-	if err := p.registry.CheckLimit(pin); err != nil {
-		return pin, fmt.Errorf("%w: release a pin with --pin=0, or ask for a higher --user-pin-percent", err)
+	for _, obj := range p.objects.all() {
+		pin.Newest = max(pin.Newest, dataset.ModTime(obj))
 	}
-	free := capacity * max(allUsersPinPercent, p.cfg.UserPinPercent) / 100
-	for _, other := range p.registry.UserPins() {
-		if other.Name != pin.Name && other.Owner() != dataset.RootTenant && other.Zones.Overlaps(pin.Zones) {
-			free -= other.Bytes
+	pin.LimitBytes = p.registry.PinAccount(pin.Tenant, pin.LimitZone).LimitBytes
+	if err := p.registry.CheckLimit(pin); err != nil {
+		return pin, fmt.Errorf("%w: release a pin with --pin=0, or ask the administrator for a higher limit", err)
+	}
+	return pin, p.registry.CheckPinTotal(pin)
+}
+
+// remeasure gives the pins on the directory the size that a check has found, if their limits allow it. The nodes cannot
+// list the directory themselves, so until then they report the size that it had when it was pinned.
+func (p *dirPass) remeasure(ctx context.Context) {
+	for _, old := range pinsOf(p.registry, p.dir.owners()...) {
+		if old.Dataset != p.dir.Dataset || old.LimitZone != p.layout.Zone {
+			continue
+		}
+		pin, err := p.fitToListing(old.Rule)
+		if err == nil && pin.Bytes != old.Bytes {
+			err = p.replacePin(ctx, old.Rule, pin)
+		}
+		if err != nil {
+			p.cfg.Logger.Info("a pin keeps its earlier size", "tenant", old.Tenant, "error", err)
 		}
 	}
-	previous, active := p.registry.Reservation(pin.Name)
-	grows := !active || pin.Bytes > previous.Bytes
-	if pin.Bytes > free && grows && p.dir.Owner != dataset.RootTenant {
-		return pin, fmt.Errorf("the pin needs %s, but the pins of all users have left %s: ask the administrator",
-			humanize.IBytes(uint64(pin.Bytes)), humanize.IBytes(uint64(max(0, free))))
-	}
-	return pin, nil
 }
 
-// capacityBytes returns the size of the caches that store the directory.
-func (p *dirPass) capacityBytes() (total int64) {
-	for _, zone := range p.zones {
-		total += p.capacityIn(zone)
+// replacePin stores pin, unless old has been released or changed on another node.
+func (p *dirPass) replacePin(ctx context.Context, old, pin dataset.Rule) error {
+	if err := p.registry.CatchUp(ctx); err != nil {
+		return err
 	}
-	return total
-}
-
-// pinLimit returns what the owner may pin. Only the capacity limits the pins that the administrator makes with a
-// team's credentials.
-func (p *dirPass) pinLimit(capacityBytes int64) int64 {
-	if p.dir.Owner == dataset.RootTenant {
-		return capacityBytes
+	if current, active := p.registry.Reservation(old.Name); !active || current != old {
+		return nil
 	}
-	return capacityBytes * p.cfg.UserPinPercent / 100
+	return p.storePin(ctx, pin)
 }
 
 // storePin has the account's coordinator accept the pin. It then adds it to this node's rules, so that the user's next
 // command finds it.
 func (p *dirPass) storePin(ctx context.Context, pin dataset.Rule) error {
-	ttl := time.Until(time.Unix(pin.Period, 0))
+	ttl := time.Until(time.Unix(pin.Until, 0))
 	refusal, err := p.service.targets.requestReservation(ctx, pin, ttl)
 	if err != nil {
 		return fmt.Errorf("reserve space: %w", err)
@@ -139,13 +146,11 @@ func (p *dirPass) storePin(ctx context.Context, pin dataset.Rule) error {
 // describePins adds to the status how long the owner has pinned the directory, and how much of the limit is in use.
 func (p *dirPass) describePins() {
 	var until time.Time
-	p.status.PinLimitBytes = p.pinLimit(p.capacityBytes())
-	for _, pin := range pinsOf(p.registry, p.dir.Owner) {
-		if pin.Tenant != dataset.PinAccount(p.dir.Owner, p.layout.Zone) {
-			continue
-		}
-		p.status.PinUsedBytes += pin.Bytes
-		if pin.Dataset.Contains(p.dir.Dataset) && pin.Until.After(until) {
+	account := p.registry.PinAccount(p.dir.owner(), p.layout.Zone)
+	p.status.PinLimitBytes = account.LimitBytes
+	p.status.PinUsedBytes = account.UsedBytes
+	for _, pin := range pinsOf(p.registry, p.dir.owners()...) {
+		if pin.LimitZone == p.layout.Zone && pin.Dataset.Contains(p.dir.Dataset) && pin.Until.After(until) {
 			until = pin.Until
 		}
 	}
@@ -176,9 +181,6 @@ func (s *Service) ReleasePins(ctx context.Context, owner string, uris []string) 
 	return p.status, nil
 }
 
-// reloadTenant returns the account for an owner's reloads, which must not count against the limit of any other work.
-func reloadTenant(owner string) string { return dataset.PinAccount(owner, "") + "/reload" }
-
 // ReloadPins loads what an owner's pins lack of a mounted dataset, and logs failures. access returns the
 // [Target.Access] for a part of the mount, or an error once the mount has ended. The nodes of a job that starts share
 // one pass for each pin.
@@ -192,13 +194,13 @@ func (s *Service) ReloadPins(
 		if part.Contains(mounted) {
 			part = mounted
 		}
-		if !mounted.Contains(part) || pin.Tenant != dataset.PinAccount(owner, zone) {
+		if !mounted.Contains(part) || pin.LimitZone != zone {
 			continue
 		}
 		partID := path.Base(dataset.NewUserPin(owner, zone, part, pin.Until).Name)
 		target := &Target{
 			Name:            owner + DirTargetMarker + partID + zone,
-			Tenant:          reloadTenant(owner),
+			Tenant:          dataset.ReloadTenant(owner),
 			Zones:           []string{zone},
 			RefreshInterval: durationpb.New(time.Hour), // the first result ends the call
 			LimitBytes:      pin.LimitBytes,

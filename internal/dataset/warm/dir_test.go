@@ -15,7 +15,7 @@ import (
 // tryDir performs a user's action on a directory. A Load pins it for an hour.
 func (c *testCluster) tryDir(owner string, action Action, prefix string) (last *Status, err error) {
 	dir := Dir{
-		Dataset: datasetIn(testBucket, prefix), Owner: owner, PinFor: time.Hour,
+		Dataset: datasetIn(testBucket, prefix), Tenant: owner, PinFor: time.Hour,
 		Access: func() ([]byte, error) { return []byte(prefix), nil },
 	}
 	err = c.services[0].ApplyToDir(c.t.Context(), action, dir, func(s *Status) error { last = s; return nil })

@@ -45,8 +45,7 @@ func (p *pass) track(a assignment) {
 		p.shares[id] = &warmpb.Share{Node: p.names.of(id), Parts: int64(len(s.parts)), WantedBytes: s.bytes}
 	}
 	if !p.forTenant() { // a tenant's status is kept for long, so it must stay small
-		p.status.Shares = slices.SortedFunc(maps.Values(p.shares),
-			func(a, b *warmpb.Share) int { return strings.Compare(a.Node, b.Node) })
+		p.listShares()
 	}
 	p.status.Objects = int64(p.objects.len())
 	p.status.Bytes = p.objects.bytes
@@ -57,6 +56,12 @@ func (p *pass) track(a assignment) {
 		}
 	}
 	p.sumShares()
+}
+
+// listShares puts each member's share in the status.
+func (p *pass) listShares() {
+	p.status.Shares = slices.SortedFunc(maps.Values(p.shares),
+		func(a, b *warmpb.Share) int { return strings.Compare(a.Node, b.Node) })
 }
 
 // sumShares updates the totals in the status.
@@ -209,6 +214,7 @@ func (p *pass) fetch(ctx context.Context, todo assignment) (transient bool, err 
 		share.CachedBytes = min(share.WantedBytes, max(share.CachedBytes+fetched, reported[id]))
 		if fetched > 0 { // this ends the failure of an earlier pass
 			p.status.FetchedBytes += fetched
+			p.cfg.stats.addFetched(p.target, fetched)
 			p.status.Phase = PhaseWarming
 			p.status.Error = ""
 		}

@@ -296,7 +296,7 @@ func (p *inventory) measure(res *dataset.Rule, listing *objectList, copies int64
 // requestReservation sends res to the tenant's coordinator, which also knows of concurrent reservations.
 func (t *table) requestReservation(ctx context.Context, res dataset.Rule, ttl time.Duration) (refusal string, _ error) {
 	req := &warmpb.ReserveRequest{Reservation: dataset.EncodeRule(res), Ttl: durationpb.New(ttl)}
-	resp, err := t.client(res.Tenant).Reserve(ctx, req, rpc.Timeout(targetTimeout))
+	resp, err := t.client(res.Account()).Reserve(ctx, req, rpc.Timeout(targetTimeout))
 	return resp.GetRefusal(), err
 }
 

@@ -7,10 +7,12 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
+	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pull"
 	"github.com/shardwell/shardwell/internal/dataset/warm/warmpb"
 	"github.com/shardwell/shardwell/peer/member"
@@ -116,10 +118,20 @@ func (z *zonePass) examine(ctx context.Context, changed, hasOtherZones bool) err
 		}
 		z.todo = todo
 		start := time.Now()
-		z.refusal = z.checkSpace(ctx, todo)
+		z.refusal = z.checkSpace(ctx, todo, z.isGuaranteed())
 		z.verifyTime += time.Since(start) // a refused zone repeats the scan for space in every pass
 	}
 	return nil
+}
+
+// isGuaranteed reports whether the administrator has granted the target its space. That holds for a Dataset and for the
+// reload of a pin, but not for a tenant's warm-up of a directory, whose limit the tenant can choose.
+func (z *zonePass) isGuaranteed() bool {
+	owner := dataset.Rule{Tenant: z.target.Tenant}.Owner()
+	if isReload := owner != z.target.Tenant; isReload {
+		return owner != dataset.RootTenant
+	}
+	return !strings.Contains(z.target.Name, DirTargetMarker)
 }
 
 // enter sets a phase that is not a failure.

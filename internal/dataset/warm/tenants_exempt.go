@@ -20,8 +20,8 @@ const DirTargetMarker = "/DIR-"
 // cover, and the content of files that await upload. A nil pointer selects none.
 type exemptions struct {
 	rules     []dataset.Rule
-	allScopes bool   // also select from the nodes' copy
-	viewer    string // if set, the notes name only the rules of this tenant
+	allScopes bool     // also select from the nodes' copy
+	viewers   []string // if set, the notes name only the rules of these tenants
 }
 
 // exemptionsIn returns the exemptions for those of the rules that concern dirs in the inventory's zones.
@@ -66,7 +66,7 @@ func (e *exemptions) noteFor(obj chunk.Object) string {
 	if i < 0 {
 		return ""
 	}
-	if e.viewer != "" && e.rules[i].Owner() != e.viewer {
+	if e.viewers != nil && !slices.Contains(e.viewers, e.rules[i].Owner()) {
 		return "the files that others have mounted or pinned"
 	}
 	return noteOn(e.rules[i])

@@ -1,9 +1,11 @@
 package warm
 
 import (
+	"cmp"
 	"context"
 	"iter"
 	"log/slog"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -39,15 +41,34 @@ type Config struct {
 	SaveManifest func(context.Context, manifest.Header, iter.Seq[objstore.Info]) (dataset.ManifestRef, error)
 	OpenManifest func(context.Context, dataset.ManifestRef) (*manifest.Reader, error)
 
-	UserPinPercent int64 // the part of a zone's cache that each user may pin
-
 	Budget *budget.Budget // charged for targets and for lists of names and objects; nil for no limit
+
+	stats *Stats // set by New
 }
 
 // Stats counts the work of one node.
 type Stats struct {
 	*pull.Stats
-	Running atomic.Int64 // targets of the administrator that this node coordinates
+	Running atomic.Int64 // targets of the administrator that this node coordinates, and its users' warm-ups
+
+	mu      sync.Mutex
+	fetched map[string]int64 // by tenant
+}
+
+// FetchedByTenant returns the bytes that all members have fetched for the warm-ups that this node has coordinated.
+func (s *Stats) FetchedByTenant() map[string]int64 {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return maps.Clone(s.fetched)
+}
+
+func (s *Stats) addFetched(t *Target, bytes int64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.fetched == nil {
+		s.fetched = make(map[string]int64)
+	}
+	s.fetched[cmp.Or(dataset.Rule{Tenant: t.Tenant}.Owner(), dataset.RootTenant)] += bytes
 }
 
 // A Service starts and coordinates warm-ups on one node. It is safe for concurrent use. The caller must start
@@ -64,6 +85,7 @@ type Service struct {
 // New returns a service and registers its gRPC service.
 func New(cfg Config) *Service {
 	s := &Service{cfg: &cfg, tasks: make(chan func(context.Context))}
+	cfg.stats = &s.stats
 	s.targets = newTable(&cfg, &s.stats)
 	s.stats.Stats = cfg.Pull.Stats()
 	return s

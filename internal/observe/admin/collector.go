@@ -24,7 +24,7 @@ type Metric struct {
 // Metrics returns the metrics that a node exports, in addition to those of the Go runtime.
 func Metrics() []Metric {
 	return slices.Concat(volumeMetrics, readMetrics, originMetrics, peerMetrics, diskMetrics, mountMetrics,
-		writeMetrics, warmMetrics)
+		writeMetrics, warmMetrics, pinMetrics)
 }
 
 func counter(name, help string, labels ...string) Metric {
@@ -77,6 +77,7 @@ func (u unnamed) Collect(ch chan<- prometheus.Metric) {
 func (s *Sources) collect(sc *scrape) {
 	sc.Sources = s
 	sc.fuse = s.Mounts.Stats()
+	sc.pins = sc.describePins()
 	for _, m := range Metrics() {
 		sc.desc = m.desc()
 		sc.valueType = prometheus.GaugeValue
@@ -92,6 +93,7 @@ type scrape struct {
 	*Sources
 	fuse      mount.Stats
 	volumes   []accounting.Group
+	pins      map[pinLabels]pinFigures
 	named     bool // the client may see the names of tenants and their files
 	ch        chan<- prometheus.Metric
 	desc      *prometheus.Desc

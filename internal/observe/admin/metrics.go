@@ -290,7 +290,7 @@ func (s *scrape) backlog() (total struct{ bytes, seconds, stuck int64 }) {
 }
 
 var warmMetrics = []Metric{
-	gauge("warmups", "Warm-ups of URIs that this node coordinates.").
+	gauge("warmups", "Warm-ups of URIs that this node coordinates, and of directories in its mounts.").
 		from(func(s *scrape) { s.emit(s.Warm.Running.Load()) }),
 	counter("pin_restored_bytes_total", "Pinned bytes that this node found missing from its share, and fetched.").
 		from(func(s *scrape) { s.emit(s.Restorer.RestoredBytes.Load()) }),

@@ -39,6 +39,7 @@ type Scanner interface {
 type Rules interface {
 	Users() []dataset.User
 	UserPins() []dataset.Pin
+	PinAccount(owner, zone string) dataset.PinAccount
 }
 
 // Config holds the dependencies of a [Service]. All fields are required.
@@ -47,6 +48,7 @@ type Config struct {
 	Scanner  Scanner
 	Disks    *disk.Set
 	Rules    Rules
+	Zone     string // of this node; may be empty
 	Mounts   func() []*mount.Mount
 	Members  func() []*report.Member // sorted by name
 	// Locate returns the bucket through which the node reads a URI with its own credentials.

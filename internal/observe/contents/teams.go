@@ -23,6 +23,9 @@ const lookupTimeout = 2 * time.Second
 // addTenants counts one member's totals for tenants and pins.
 func (c *collection) addTenants(scan *report.Scan) {
 	for tenant, t := range scan.Tenants {
+		if !c.shows(tenant) {
+			continue
+		}
 		team := c.team(tenant)
 		team.Bytes += t.Bytes
 		team.PinnedBytes += t.PinnedBytes
@@ -42,29 +45,15 @@ func (c *collection) team(tenant string) *report.Team {
 // describeTeams sets the teams and the users' pins of the result.
 func (c *collection) describeTeams(result *report.Contents) {
 	result.TeamsIncomplete = len(c.missing) > 0
-	for _, team := range c.teams {
-		team.PinUsedBytes = 0
-		team.PinLimitBytes = 0
-	}
-	limits := make(map[string]dataset.Pin) // the pin with the highest limit in each account
+	c.describeLimits()
 	for _, pin := range c.cfg.Rules.UserPins() {
-		if !c.shows(pin.Owner()) {
-			continue
-		}
-		c.team(pin.Owner()).PinUsedBytes += pin.Bytes
-		if pin.LimitBytes > limits[pin.Tenant].LimitBytes {
-			limits[pin.Tenant] = pin
-		}
-		if !c.selected.overlaps(pin.Dataset) {
+		if !c.shows(pin.Tenant) || !c.selected.overlaps(pin.Dataset) {
 			continue
 		}
 		result.Pins = append(result.Pins, &report.UserPin{
 			Uri: dataset.URI(pin.Dataset), Tenant: pin.Owner(), Bytes: pin.Bytes,
 			CachedBytes: min(c.pinBytes[pin.Name], pin.Bytes), Until: timestamppb.New(pin.Until),
 		})
-	}
-	for _, pin := range limits {
-		c.team(pin.Owner()).PinLimitBytes += pin.LimitBytes
 	}
 	result.Teams = slices.SortedFunc(maps.Values(c.teams), func(a, b *report.Team) int {
 		return cmp.Or(cmp.Compare(b.Bytes, a.Bytes), cmp.Compare(a.Tenant, b.Tenant))
@@ -74,8 +63,56 @@ func (c *collection) describeTeams(result *report.Contents) {
 	})
 }
 
+// describeLimits sets the use and the limit of each owner's pins, summed over the zones in which it has any. For a user
+// or team without pins, it sets the limit in this node's zone.
+func (c *collection) describeLimits() {
+	zones := make(map[string][]string) // by owner
+	for _, pin := range c.cfg.Rules.UserPins() {
+		if c.shows(pin.Tenant) && !slices.Contains(zones[pin.Tenant], pin.LimitZone) {
+			zones[pin.Tenant] = append(zones[pin.Tenant], pin.LimitZone)
+		}
+	}
+	for _, owner := range c.possibleOwners() {
+		if zones[owner] == nil {
+			zones[owner] = []string{c.cfg.Zone}
+		}
+	}
+	for owner, ownZones := range zones {
+		team := c.team(owner)
+		team.PinUsedBytes = 0
+		team.PinLimitBytes = 0
+		for _, zone := range ownZones {
+			account := c.cfg.Rules.PinAccount(owner, zone)
+			team.PinUsedBytes += account.UsedBytes
+			team.PinLimitBytes += account.LimitBytes
+		}
+	}
+}
+
+// possibleOwners returns the users and teams in the result that would own a new pin. Only a user's own request shows
+// the user's groups, so the administrator sees the limits of users only while no team has data.
+func (c *collection) possibleOwners() []string {
+	if len(c.tenantTeams) > 0 {
+		return c.tenantTeams
+	}
+	var users, teams []string
+	for _, tenant := range append(slices.Collect(maps.Keys(c.teams)), c.tenant) {
+		if strings.HasPrefix(tenant, "group/") {
+			teams = append(teams, tenant)
+		} else if strings.HasPrefix(tenant, "user/") && tenant != dataset.RootTenant {
+			users = append(users, tenant)
+		}
+	}
+	if len(teams) > 0 {
+		return teams
+	}
+	return users
+}
+
 // shows reports whether the caller may see the figures of a tenant.
-func (c *collection) shows(tenant string) bool { return c.tenant == "" || c.tenant == tenant }
+func (c *collection) shows(tenant string) bool {
+	return c.tenant == "" || c.tenant == tenant || slices.Contains(c.tenantTeams, tenant)
+}
 
 // usedBy returns Directory.UsedBy, with tenants in place of their names. mountedBy is sorted.
 func (c *collection) usedBy(u dataset.DirUsage, mountedBy []string) []string {
@@ -101,7 +138,15 @@ func nameUsers(ctx context.Context, result *report.Contents) {
 	for _, d := range result.Directories {
 		tenants = append(tenants, d.UsedBy...)
 	}
-	names := lookUpNames(ctx, slices.Compact(slices.Sorted(slices.Values(tenants))))
+	tenants = slices.Compact(slices.Sorted(slices.Values(tenants)))
+	names := lookUpNames(ctx, tenants)
+	for _, tenant := range tenants {
+		if gid, isTeam := strings.CutPrefix(tenant, "group/"); isTeam {
+			if group, err := user.LookupGroupId(gid); err == nil {
+				names[tenant] = "@" + group.Name
+			}
+		}
+	}
 	for _, team := range result.Teams {
 		team.Name = cmp.Or(names[team.Tenant], team.Tenant)
 	}

@@ -45,6 +45,7 @@ func (s *Service) CollectFor(
 	for i, root := range roots {
 		c = s.newCollection(selection(dataset.URI(root.Dataset)), began, req.Depth)
 		c.tenant = tenant
+		c.tenantTeams = req.Teams
 		c.origin = root.Dataset.Origin
 		if err := c.gather(ctx, i == 0, progress); err != nil {
 			return nil, err
