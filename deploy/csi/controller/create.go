@@ -80,6 +80,9 @@ func checkCreate(req *csi.CreateVolumeRequest) error {
 		return invalidf("the claim's namespace is missing: run the provisioner with --extra-create-metadata")
 	case req.GetVolumeContentSource().GetVolume() != nil:
 		return invalidf("claims cannot be cloned: restore a VolumeSnapshot instead")
+	case wantsWrites(req.GetVolumeCapabilities()) && !wantsWrites(req.GetVolumeCapabilities()[:1]):
+		return invalidf("the kubelet uses only the first access mode, so no Pod could write: " +
+			"request only ReadWriteMany, and set readOnly in the Pods that read")
 	}
 	return checkCapabilities(req.GetVolumeCapabilities())
 }
