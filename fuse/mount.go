@@ -86,6 +86,8 @@ func CheckMountPoint(dir string) error {
 		return fmt.Errorf("mount %s: %w", dir, err)
 	case m.Ours():
 		return fmt.Errorf("mount %s: %s is mounted there already", dir, m.URI())
+	case m.isPlaceholder():
+		return nil
 	case m.Type == "autofs": // the node would block on the automount that it is meant to complete
 		return fmt.Errorf("mount %s: automount points are not supported: use a regular mount", dir)
 	case mounted && !isEmptyDir(dir):

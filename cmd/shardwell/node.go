@@ -80,6 +80,10 @@ func runNode(ctx context.Context, s streams, cfg config.Resolved, mode mount.Tak
 		fmt.Fprintln(s.err, "this version can resume the keeper's mounts")
 		return nil
 	}
+	if err := mount.CoverDeclared(cfg.Config, log); err != nil {
+		keeper.Close()
+		return err
+	}
 	d, err := startDaemon(ctx, s, cfg.Config, describe(cfg.Config), keeper, log)
 	if err != nil {
 		return err

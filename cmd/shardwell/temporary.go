@@ -72,6 +72,7 @@ func startTemporaryNode(ctx context.Context, s streams, r config.Resolved, uri s
 	settings.Temporary = true
 	isSet := func(name string) bool { return r.Source(name).Kind != "default" }
 	cfg := r.WithoutMountOptions() // each request carries its own, so later mounts do not inherit these
+	cfg.Mounts = nil               // they would end with this command
 	if len(cfg.CacheDirs) == 0 {
 		dir, err := defaultCacheDir("shardwell")
 		if err != nil {

@@ -43,7 +43,7 @@ func (ns *Namespace) checkRoot(ctx context.Context, uri string, maxAge time.Dura
 		return rootError{uri + " names an object, not a directory: mount its parent", objstore.ErrInvalid}
 	}
 	if s.Bucket.Name != "" {
-		return rootError{fmt.Sprintf("%s: nothing in the bucket begins with %q", uri, prefix), objstore.ErrNotExist}
+		return rootError{fmt.Sprintf("%s: nothing in the bucket begins with %q", uri, prefix), ErrEmptyRoot}
 	}
 	found, _, err := s.parentLists(ctx, key, maxAge)
 	switch {
@@ -70,6 +70,9 @@ func (s *source) parentLists(ctx context.Context, key string, maxAge time.Durati
 	}
 	return false, at, nil
 }
+
+// ErrEmptyRoot means that a bucket has nothing under the prefix of a mount. It matches [objstore.ErrNotExist].
+var ErrEmptyRoot = fmt.Errorf("empty prefix: %w", objstore.ErrNotExist)
 
 // A rootError wraps an error class without repeating its text.
 type rootError struct {

@@ -16,7 +16,7 @@ var remoteOptions = []string{
 	"addressing", "allowOther", "anonymous", "backgroundFill", "cachePolicy", "closeTimeout", "consistency", "dirMode",
 	"durability", "endpoint", "fileMode", "gid", "lazyAppends", "atomicFiles", "originTimeout", "prefetch",
 	"prefetchShards", "quota", "refuseLocal", "region", "requesterPays", "uid", "verifyReads", "writable",
-	"azureEndpoint", "gcsEndpoint", "sse", "sseKmsKeyId", "unshared",
+	"azureEndpoint", "gcsEndpoint", "sse", "sseKmsKeyId", "unshared", "allowEmpty",
 }
 
 // A Remote holds the origin settings that a node accepts from a peer or the controller. No field can name a file, a

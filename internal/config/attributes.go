@@ -11,6 +11,7 @@ import (
 // and list values are comma-separated. An unknown, node-only or invalid option results in an
 // *[Error].
 func (c Config) WithAttributes(attributes map[string]string) (Config, error) {
+	c.Mounts = nil // they belong to the node, and were checked against its options
 	r := Resolved{Config: c, sources: map[string]Source{}}
 	for _, key := range slices.Sorted(maps.Keys(attributes)) {
 		f, ok := byKey(key)

@@ -20,7 +20,7 @@ var managed = map[Scope][]string{
 	ScopeNode: {
 		"cacheDir", "join", "bind", "peerBind", "advertise", "secretFile", "insecure", "name", "zone", "rack", "metricsBind", "controlSocket", "keeperSocket",
 		"endpoint", "region", "caFile", "credentialsFile", "originDir", "peerTlsDir", "consolePasswordFile",
-		"allowUsers", "team", "allowEndpoint", "allowNodeIdentity", "allowNodeWrites", "allowWritable",
+		"allowUsers", "team", "mounts", "allowEndpoint", "allowNodeIdentity", "allowNodeWrites", "allowWritable",
 	},
 	ScopeCSI: {"nodeId", "kubeletDir", "controlSocket"},
 }

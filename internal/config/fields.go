@@ -114,6 +114,11 @@ func (f field) isPatterns() bool {
 	return reflect.TypeFor[Config]().Field(f.index).Type == reflect.TypeFor[Patterns]()
 }
 
+// takesMappings reports whether the elements of a list are YAML mappings, which contain commas.
+func (f field) takesMappings() bool {
+	return reflect.TypeFor[Config]().Field(f.index).Type == reflect.TypeFor[[]DeclaredMount]()
+}
+
 func (f field) isBool() bool {
 	return reflect.TypeFor[Config]().Field(f.index).Type.Kind() == reflect.Bool
 }
@@ -196,6 +201,9 @@ func textOf(v reflect.Value) string {
 func (f field) split(text string) []string {
 	if !f.isList() {
 		return []string{text}
+	}
+	if f.takesMappings() {
+		return splitMappings(text)
 	}
 	var out []string
 	for part := range strings.SplitSeq(text, ",") {

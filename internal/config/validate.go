@@ -43,7 +43,7 @@ func (p *problem) Error() string { return (&Error{What: p.what, Do: p.do}).Error
 func (c Config) Validate() error {
 	for _, check := range [...]func(Config) *problem{
 		checkChoices, checkGeometry, checkCacheDirs, checkAddresses, checkExposure, checkConsole, checkMember,
-		checkNode, checkOrigin, checkCredentials, checkMount, checkUsers, checkCSI,
+		checkNode, checkOrigin, checkCredentials, checkMount, checkUsers, checkCSI, checkDeclaredMounts,
 	} {
 		if p := check(c); p != nil {
 			return p

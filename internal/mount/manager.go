@@ -84,6 +84,8 @@ type Manager struct {
 	failed   sync.Map      // maps inheritedMount to resumeFailure
 	warnHTTP sync.Once
 
+	declaredErrors sync.Map // maps the directory of a declared mount to the error of its latest attempt
+
 	ctx    context.Context // parent of all sessions
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
@@ -261,7 +263,7 @@ func (mgr *Manager) attach(ctx context.Context, m *Mount, req Request) (err erro
 	if err := m.Session.BeginJob(ctx); err != nil {
 		return err
 	}
-	if err := mgr.cfg.Backend.Check(ctx, m); err != nil {
+	if err := mgr.cfg.Backend.Check(ctx, m); err != nil && !m.mayLackObjects(err) {
 		return err
 	}
 	mgr.tune(ctx, m)

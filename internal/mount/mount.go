@@ -2,6 +2,7 @@ package mount
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"io/fs"
 	"log/slog"
@@ -194,6 +195,11 @@ func (m *Mount) checkQuota(limit config.Bytes) error {
 	return nil
 }
 
+// mayLackObjects reports whether err says only that the bucket has nothing under m's prefix, and m allows that.
+func (m *Mount) mayLackObjects(err error) bool {
+	return m.Options.AllowEmpty && errors.Is(err, namespace.ErrEmptyRoot)
+}
+
 // Namespace returns the Kubernetes namespace if m is a volume, and otherwise the tenant's name. It returns "" for the
 // administrator's mounts.
 func (m *Mount) Namespace() string { return strings.TrimPrefix(m.Tenant, "namespace/") }
@@ -211,6 +217,7 @@ func (m *Mount) sameOptions(other *Mount, requested map[string]string) bool {
 	isVolume := other.Tenant != "" && other.User == nil
 	wanted := other.Options.MountAttributes()
 	current := m.Options.MountAttributes()
+	delete(wanted, "allowEmpty") // it concerns only the moment of mounting
 	for key, value := range wanted {
 		_, named := requested[key]
 		mayHaveOldDefault := isVolume || (m.stateDir == "" && (key == "unshared" || key == "atomicFiles"))

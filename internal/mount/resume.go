@@ -42,6 +42,7 @@ func encodeRecord(m *Mount, req Request) ([]byte, error) {
 		delete(options, "atomicFiles")
 	}
 	maps.Copy(options, req.Options)
+	delete(options, "allowEmpty") // it concerns only the moment of mounting, and version 0.8 would refuse the record
 	req.Options = options
 	request := encodeRequest(req)
 	request.Capabilities = m.Capabilities()

@@ -131,6 +131,7 @@ func (n *Node) forDoctor() doctor.Node {
 		Mounts:   n.mounts.All(),
 		Pins:     n.policy.Registry.Pins(),
 		PinGap:   n.restorer.Gap(),
+		Declared: n.mounts.DeclaredStates(),
 	}
 }
 

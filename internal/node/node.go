@@ -116,6 +116,7 @@ func (n *Node) Run(ctx context.Context) error {
 		defer stopCluster()
 		n.mounts.Resume(mountCtx)
 		go n.tendStaging(mountCtx) // an unresponsive disk must not delay the shutdown
+		n.mounts.KeepDeclared(mountCtx, n.Mount)
 		<-mountCtx.Done()
 		n.requests.close()
 		n.mounts.Stop()

@@ -20,7 +20,7 @@ var (
 	mountOptions = []string{
 		"backgroundFill", "cachePolicy", "closeTimeout", "consistency", "dirMode", "durability", "fileMode", "gid",
 		"atomicFiles", "lazyAppends", "prefetch", "prefetchShards", "quota", "uid", "verifyReads", "writable",
-		"unshared", OptionArchive,
+		"unshared", "allowEmpty", OptionArchive,
 	}
 	S3Options = []string{
 		"addressing", "anonymous", "endpoint", "region", "requesterPays", "snapshot", "sse", "sseKmsKeyId",

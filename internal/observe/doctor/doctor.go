@@ -43,6 +43,7 @@ type Node struct {
 	Mounts   []*mount.Mount
 	Pins     []dataset.Pin
 	PinGap   *pinstore.Gap // nil if there is none
+	Declared []mount.DeclaredState
 }
 
 // A Request selects the checks of a diagnosis.
@@ -60,6 +61,7 @@ func Diagnose(ctx context.Context, n Node, req Request) (*report.Diagnosis, erro
 		check{"log", n.checkLog},
 		check{"zones", func(_ context.Context, r *checklist) { checkZones(r, n.Status.Members) }},
 		check{"pins", func(_ context.Context, r *checklist) { checkPins(r, n.Pins) }},
+		check{"declared-mounts", n.checkDeclared},
 		check{"peers", n.checkPeers},
 		check{"cluster", func(ctx context.Context, r *checklist) { n.checkMembers(ctx, r, req) }})
 }

@@ -61,6 +61,7 @@ func (n Node) sharedSettings() map[string]string {
 		settings[config.EndpointKey(scheme)], _ = auth.CloudConfig(n.Config, scheme).Origin()
 	}
 	settings["version"] = n.Status.Version
+	settings["mounts"] = describeDeclared(n.Config.Mounts)
 	settings["MTU"] = n.mtu()
 	described, _ := auth.Describe(n.Config) // the identity check reports an unreadable profile
 	settings["HF_ENDPOINT"] = withoutUser(described.HubEndpoint)
@@ -118,6 +119,7 @@ func (s probeServer) Examine(ctx context.Context, req *doctorpb.ExamineRequest) 
 		check{"peers", func(ctx context.Context, r *checklist) { n.checkPaths(ctx, r, n.neighbors()) }},
 		check{"strangers", n.checkStrangers},
 		check{"pin-reload", n.checkPinGap},
+		check{"declared-mounts", n.checkDeclared},
 		check{"endpoint", target.checkEndpoint})
 	if target.uri != nil {
 		checks = append(checks, check{"origin", target.check})

@@ -173,6 +173,7 @@ type Options struct {
 	LazyAppends    *string                `protobuf:"bytes,42,opt,name=lazy_appends,json=lazyAppends,proto3,oneof" json:"lazy_appends,omitempty"`
 	AtomicFiles    *string                `protobuf:"bytes,43,opt,name=atomic_files,json=atomicFiles,proto3,oneof" json:"atomic_files,omitempty"`
 	Unshared       *string                `protobuf:"bytes,44,opt,name=unshared,proto3,oneof" json:"unshared,omitempty"`
+	AllowEmpty     *bool                  `protobuf:"varint,45,opt,name=allow_empty,json=allowEmpty,proto3,oneof" json:"allow_empty,omitempty"`
 	unknownFields  protoimpl.UnknownFields
 	sizeCache      protoimpl.SizeCache
 }
@@ -429,6 +430,13 @@ func (x *Options) GetUnshared() string {
 		return *x.Unshared
 	}
 	return ""
+}
+
+func (x *Options) GetAllowEmpty() bool {
+	if x != nil && x.AllowEmpty != nil {
+		return *x.AllowEmpty
+	}
+	return false
 }
 
 type SyncRequest struct {
@@ -1062,7 +1070,7 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\aoptions\x18\x02 \x01(\v2 .shardwell.kubernetes.v1.OptionsR\aoptions\x12C\n" +
 	"\vcredentials\x18\x03 \x01(\v2!.shardwell.control.v1.CredentialsR\vcredentials\x127\n" +
 	"\x06tenant\x18\x04 \x01(\v2\x1f.shardwell.kubernetes.v1.TenantR\x06tenant\x12\x0e\n" +
-	"\x02ca\x18\x05 \x01(\fR\x02ca\"\xdc\f\n" +
+	"\x02ca\x18\x05 \x01(\fR\x02ca\"\x92\r\n" +
 	"\aOptions\x12#\n" +
 	"\n" +
 	"addressing\x18\x01 \x01(\tH\x00R\n" +
@@ -1102,7 +1110,9 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\x0esse_kms_key_id\x18) \x01(\tH\x1cR\vsseKmsKeyId\x88\x01\x01\x12&\n" +
 	"\flazy_appends\x18* \x01(\tH\x1dR\vlazyAppends\x88\x01\x01\x12&\n" +
 	"\fatomic_files\x18+ \x01(\tH\x1eR\vatomicFiles\x88\x01\x01\x12\x1f\n" +
-	"\bunshared\x18, \x01(\tH\x1fR\bunshared\x88\x01\x01B\r\n" +
+	"\bunshared\x18, \x01(\tH\x1fR\bunshared\x88\x01\x01\x12$\n" +
+	"\vallow_empty\x18- \x01(\bH R\n" +
+	"allowEmpty\x88\x01\x01B\r\n" +
 	"\v_addressingB\x0e\n" +
 	"\f_allow_otherB\f\n" +
 	"\n" +
@@ -1137,7 +1147,8 @@ const file_internal_api_kubernetes_kubernetespb_kubernetes_proto_rawDesc = "" +
 	"\x0f_sse_kms_key_idB\x0f\n" +
 	"\r_lazy_appendsB\x0f\n" +
 	"\r_atomic_filesB\v\n" +
-	"\t_unshared\"y\n" +
+	"\t_unsharedB\x0e\n" +
+	"\f_allow_empty\"y\n" +
 	"\vSyncRequest\x121\n" +
 	"\x06target\x18\x01 \x01(\v2\x19.shardwell.warm.v1.TargetR\x06target\x127\n" +
 	"\x06access\x18\x02 \x01(\v2\x1f.shardwell.kubernetes.v1.AccessR\x06access\"$\n" +
