@@ -554,6 +554,7 @@ type Rates struct {
 	WaitedMillis       int64                  `protobuf:"varint,7,opt,name=waited_millis,json=waitedMillis,proto3" json:"waited_millis,omitempty"`                       // the part of active_millis that their processes waited
 	CrossZone          int64                  `protobuf:"varint,8,opt,name=cross_zone,json=crossZone,proto3" json:"cross_zone,omitempty"`                                // see Bytes
 	CachedOpensPerHour int64                  `protobuf:"varint,9,opt,name=cached_opens_per_hour,json=cachedOpensPerHour,proto3" json:"cached_opens_per_hour,omitempty"` // see Period.cached_opens; per hour, so that slow rates do not round to zero
+	OriginForMounts    int64                  `protobuf:"varint,10,opt,name=origin_for_mounts,json=originForMounts,proto3" json:"origin_for_mounts,omitempty"`           // bytes that any node downloaded for this node's mounts
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -647,6 +648,13 @@ func (x *Rates) GetCrossZone() int64 {
 func (x *Rates) GetCachedOpensPerHour() int64 {
 	if x != nil {
 		return x.CachedOpensPerHour
+	}
+	return 0
+}
+
+func (x *Rates) GetOriginForMounts() int64 {
+	if x != nil {
+		return x.OriginForMounts
 	}
 	return 0
 }
@@ -2766,7 +2774,7 @@ const file_internal_report_report_proto_rawDesc = "" +
 	"inProgress\x12!\n" +
 	"\fstaged_bytes\x18\x02 \x01(\x03R\vstagedBytes\x12\x16\n" +
 	"\x06stored\x18\x03 \x01(\x03R\x06stored\x12\x16\n" +
-	"\x06failed\x18\x04 \x01(\x03R\x06failed\"\x93\x02\n" +
+	"\x06failed\x18\x04 \x01(\x03R\x06failed\"\xbf\x02\n" +
 	"\x05Rates\x12\x16\n" +
 	"\x06origin\x18\x01 \x01(\x03R\x06origin\x12\x14\n" +
 	"\x05peers\x18\x02 \x01(\x03R\x05peers\x12\x12\n" +
@@ -2777,7 +2785,9 @@ const file_internal_report_report_proto_rawDesc = "" +
 	"\rwaited_millis\x18\a \x01(\x03R\fwaitedMillis\x12\x1d\n" +
 	"\n" +
 	"cross_zone\x18\b \x01(\x03R\tcrossZone\x121\n" +
-	"\x15cached_opens_per_hour\x18\t \x01(\x03R\x12cachedOpensPerHour\"\x96\x01\n" +
+	"\x15cached_opens_per_hour\x18\t \x01(\x03R\x12cachedOpensPerHour\x12*\n" +
+	"\x11origin_for_mounts\x18\n" +
+	" \x01(\x03R\x0foriginForMounts\"\x96\x01\n" +
 	"\x05Event\x12\x18\n" +
 	"\amessage\x18\x01 \x01(\tR\amessage\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x18\n" +

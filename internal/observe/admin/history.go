@@ -26,6 +26,7 @@ func totals(node *report.Bytes, mounts accounting.Counters) *report.Rates {
 		Origin: node.FetchedFromOrigin, Peers: node.FetchedFromPeers, Read: mounts.ReadBytes(),
 		CrossZone:          node.CrossZone,
 		CachedOpensPerHour: mounts.CachedOpens * int64(time.Hour/time.Second),
+		OriginForMounts:    mounts.OriginBytes,
 		Missed:             mounts.Bytes[activity.FromOrigin],
 		ActiveMillis:       mounts.Active.Milliseconds(), WaitedMillis: mounts.TotalWait().Milliseconds(),
 	}

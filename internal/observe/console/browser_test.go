@@ -25,13 +25,18 @@ import (
 func render(t *testing.T, h http.Handler) string { return renderAt(t, h, "/", "1280,1600") }
 
 func renderAt(t *testing.T, h http.Handler, path, windowSize string) string {
+	return renderFor(t, h, path, windowSize, 7000)
+}
+
+func renderFor(t *testing.T, h http.Handler, path, windowSize string, milliseconds int) string {
 	server := httptest.NewServer(h)
 	defer server.Close()
 	screenshot := filepath.Join(cmp.Or(os.Getenv("SCREENSHOTS"), t.TempDir()), filepath.Base(t.Name())+".png")
 	args := []string{
 		"--headless", "--disable-gpu", "--disable-quic", "--no-first-run", "--disable-background-networking",
 		"--disable-component-update", "--disable-sync", "--user-data-dir=" + t.TempDir(),
-		"--window-size=" + windowSize, "--virtual-time-budget=7000", "--screenshot=" + screenshot, "--dump-dom",
+		"--window-size=" + windowSize, fmt.Sprint("--virtual-time-budget=", milliseconds),
+		"--screenshot=" + screenshot, "--dump-dom",
 	}
 	if os.Geteuid() == 0 {
 		args = append(args, "--no-sandbox") // Chromium refuses to run as root otherwise

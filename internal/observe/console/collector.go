@@ -127,6 +127,7 @@ type datasetRow struct {
 	ReadRate      int64 // bytes per second
 	Nodes, Mounts int
 	PinnedUntil   time.Time
+	PinnedByName  bool // the pins cover files or directories inside it; PinnedUntil is the first end
 }
 
 func (c *Collector) poll(ctx context.Context) *snapshot {
@@ -186,11 +187,7 @@ func findDatasets(reports map[string]*report.Report, pins []dataset.Pin) []datas
 	}
 	var rows []datasetRow
 	for _, d := range byKey {
-		for _, p := range pins {
-			if p.Dataset.Contains(d.key) && p.Until.After(d.PinnedUntil) {
-				d.PinnedUntil = p.Until
-			}
-		}
+		d.setPin(pins)
 		rows = append(rows, *d)
 	}
 	slices.SortFunc(rows, func(a, b datasetRow) int {
@@ -198,6 +195,26 @@ func findDatasets(reports map[string]*report.Report, pins []dataset.Pin) []datas
 	})
 	return rows
 }
+
+// setPin sets the end of the longest pin that covers all of d, or else of the shortest one inside it.
+func (d *datasetRow) setPin(pins []dataset.Pin) {
+	var inside time.Time
+	for _, p := range pins {
+		switch {
+		case p.Dataset.Contains(d.key) && p.Until.After(d.PinnedUntil):
+			d.PinnedUntil = p.Until
+		case d.key.Contains(p.Dataset) && (inside.IsZero() || p.Until.Before(inside)):
+			inside = p.Until
+		}
+	}
+	if d.PinnedUntil.IsZero() && !inside.IsZero() {
+		d.PinnedUntil = inside
+		d.PinnedByName = true
+	}
+}
+
+// HasShare reports whether Cached can be a share of Listed. A mount may have listed only a part of the dataset.
+func (d datasetRow) HasShare() bool { return d.Listed > 0 && d.Cached <= d.Listed }
 
 // addNodes adds a row for each member and sums their usage of the datasets.
 func (s *snapshot) addNodes(reports map[string]*report.Report) {
@@ -210,10 +227,13 @@ func (s *snapshot) addNodes(reports map[string]*report.Report) {
 		r, ok := reports[m.Id]
 		n := nodeRow{Member: m, Report: r, Problem: problem(r), Rate: current(r.GetHistory())}
 		if !ok {
-			n.Report = &report.Report{Usage: slices.Repeat([]*report.Usage{{}}, len(s.Datasets))}
+			n.Report = s.emptyReport()
 			n.Problem = "not responding"
 			n.IsSilent = true
 			s.Silent++
+		}
+		if m.SlowCause != "" && n.Problem == "" {
+			n.Problem = "slow " + m.SlowCause
 		}
 		if m.State != "alive" {
 			n.Problem = m.State
@@ -236,12 +256,26 @@ func (s *snapshot) addNodes(reports map[string]*report.Report) {
 		s.Nodes = append(s.Nodes, n)
 	}
 	s.Shared = sharedDownloads(transfers)
-	slices.SortFunc(s.Nodes, func(a, b nodeRow) int {
-		return cmp.Or(trueFirst(a.Problem != "", b.Problem != ""), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Id, b.Id))
-	})
+	slices.SortFunc(s.Nodes, compareNodes)
 	s.Down = first(filter(s.Nodes, func(n nodeRow) bool { return n.IsSilent }), maxOverviewRows)
 	s.Up = len(s.Nodes) - s.Silent
 	s.Total = len(s.Nodes) + int(s.Self.LostTotal)
+	for _, m := range s.Self.Lost {
+		s.Nodes = append(s.Nodes, nodeRow{
+			Member: &report.Member{Id: m.Id, Name: m.Name, Address: m.Address, Zone: m.Zone, State: "lost"},
+			Report: s.emptyReport(), Problem: "lost", IsSilent: true, Rate: new(report.Rates),
+		})
+	}
+	slices.SortFunc(s.Nodes, compareNodes)
+}
+
+func compareNodes(a, b nodeRow) int {
+	return cmp.Or(trueFirst(a.Problem != "", b.Problem != ""), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Id, b.Id))
+}
+
+// emptyReport stands for the report of a node that has sent none.
+func (s *snapshot) emptyReport() *report.Report {
+	return &report.Report{Usage: slices.Repeat([]*report.Usage{{}}, len(s.Datasets))}
 }
 
 // problem returns the node's most serious fault, or "".
@@ -258,6 +292,8 @@ func problem(r *report.Report) string {
 		return "upload stuck"
 	case r.GetMountsFailed():
 		return "mount errors"
+	case slices.ContainsFunc(r.GetDisks(), func(d *report.Disk) bool { return d.ShrunkFromBytes > 0 }):
+		return "disk shrunk"
 	}
 	return ""
 }

@@ -60,6 +60,7 @@ func Handler(c *Collector, password string) http.Handler {
 		"age":     func(d time.Duration) string { return humanize.Time(time.Now().Add(-d)) },
 		"ago":     humanize.Time,
 		"name":    displayName,
+		"id":      rowID,
 	}).ParseFS(assets, "page.html"))
 	mux := http.NewServeMux()
 	mux.Handle("GET /static/{file}", http.FileServerFS(assets))
@@ -107,6 +108,11 @@ func formatPercent(fraction float64) string {
 func displayName(s string) string {
 	quoted := strconv.Quote(s)
 	return strings.ReplaceAll(quoted[1:len(quoted)-1], `\"`, `"`)
+}
+
+// rowID returns an element ID that stays the same when the rows of a table change their order.
+func rowID(parts ...string) string {
+	return fmt.Sprintf("%.8x", sha256.Sum256(fmt.Appendf(nil, "%q", parts)))
 }
 
 // A page is the input of the template: a snapshot with one viewer's selection of a node or dataset, and of
@@ -158,7 +164,7 @@ func (p *page) selectFigures() {
 	p.figures = p.cluster
 	i := slices.IndexFunc(p.Nodes, func(n nodeRow) bool { return n.Id == p.NodeID })
 	switch {
-	case i >= 0:
+	case i >= 0 && p.NodeID != "":
 		p.Node = &p.Nodes[i]
 		p.figures = newFigures(p.Nodes[i : i+1])
 		p.setJobs(filter(p.mounts, func(m jobRow) bool { return m.NodeID == p.NodeID }), maxRows)

@@ -42,7 +42,8 @@ func summarize(history []*report.Rates) (s summary) {
 	}
 	s.Read = total.Read
 	s.CachedOpens = int64(math.Round(float64(total.CachedOpensPerHour) / time.Hour.Seconds()))
-	s.Saved, s.HitRatio = report.Savings(total.Read, total.Origin)
+	// A node takes its history with it when it stops, but the readers remember what it has downloaded for them.
+	s.Saved, s.HitRatio = report.Savings(total.Read, max(total.Origin, total.OriginForMounts, total.Missed))
 	s.Waiting = min(1, float64(s.Now.WaitedMillis)/float64(max(1, s.Now.ActiveMillis)))
 	return s
 }

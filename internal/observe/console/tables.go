@@ -2,6 +2,7 @@ package console
 
 import (
 	"cmp"
+	"fmt"
 	"html/template"
 	"maps"
 	"slices"
@@ -82,6 +83,7 @@ type jobRow struct {
 	*report.Job          // of the mount that waits most
 	DatasetID, URI       string
 	NodeID, NodeName     string // of that mount
+	GroupID              string // names the row among the results of groupJobs
 	Mounts               int
 	ReadRate, OriginRate int64 // bytes per second of all the mounts
 	missRate             int64 // the part of ReadRate that came from the origin
@@ -124,6 +126,7 @@ func mountRows(nodes []nodeRow) (rows []jobRow) {
 func groupJobs(mounts []jobRow) (jobs []jobRow) {
 	type key struct{ namespace, dataset, bottleneck string }
 	index := make(map[key]int)
+	rows := make(map[string]int) // by namespace and dataset
 	for _, m := range mounts {
 		k := key{m.Namespace, m.DatasetID, m.Recent.GetBottleneck()}
 		i, found := index[k]
@@ -136,6 +139,9 @@ func groupJobs(mounts []jobRow) (jobs []jobRow) {
 			jobs[i].CachedOpens += m.CachedOpens
 			jobs[i].missRate += m.missRate
 		default:
+			id := rowID(m.Namespace, m.DatasetID) // without the bottleneck, which changes often
+			m.GroupID = fmt.Sprint(id, "-", rows[id])
+			rows[id]++
 			index[k] = len(jobs)
 			jobs = append(jobs, m)
 		}
