@@ -35,7 +35,9 @@ func (m *DeclaredMount) UnmarshalText(text []byte) error {
 		return errors.New("is not a mapping like {uri: s3://BUCKET/PREFIX, dir: /data}")
 	}
 	var parsed DeclaredMount
-	targets := map[string]any{"uri": &parsed.URI, "dir": &parsed.Dir, "owner": &parsed.Owner, "options": &parsed.Options}
+	targets := map[string]any{
+		"uri": &parsed.URI, "dir": &parsed.Dir, "owner": &parsed.Owner, "options": &parsed.Options,
+	}
 	for _, key := range slices.Sorted(maps.Keys(entry)) {
 		if targets[key] == nil {
 			return fmt.Errorf("has the unknown key %q; use uri, dir, owner and options", key)

@@ -70,7 +70,7 @@ func (r *Resolved) skipsReplacedDefault(f field, value *yaml.Node, where string,
 	wasChosen := source == "--"+f.name || source == f.env()
 	if source == defaultSource.Where || (inPrintout && !wasChosen) {
 		r.Warnings = append(r.Warnings, &Error{
-			What:  fmt.Sprintf("option %q has the default of an earlier version, so %q applies instead", f.key(), current),
+			What:  fmt.Sprintf("option %q has the default of an earlier version, so %q applies", f.key(), current),
 			Where: where,
 			Do:    fmt.Sprintf("remove the line, or end it with \"# --%s\" to keep its value", f.name),
 		})

@@ -18,8 +18,8 @@ type pinFit struct {
 	fits  bool
 }
 
-// IsSurplus implements [disk.Sharing]. Pins are surplus once their zone has lost the capacity for them. A member that is
-// restarting still counts. The data of a snapshot never is, because the origin may no longer have it.
+// IsSurplus implements [disk.Sharing]. Pins are surplus once their zone has lost the capacity for them. A member that
+// is restarting still counts. The data of a snapshot never is, because the origin may no longer have it.
 func (p *Policy) IsSurplus(obj chunk.Object) bool {
 	rules := p.Registry.view.Load()
 	table := p.Layout.Table()

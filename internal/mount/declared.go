@@ -22,8 +22,8 @@ const (
 	maxDeclaredDelay = 30 * time.Second
 )
 
-// CoverDeclared checks the mounts that node declares, and puts placeholders on their directories; see [fuse.Cover]. Call
-// it before the slow parts of a start. It fails only for a mount that can never be made.
+// CoverDeclared checks the mounts that node declares, and puts placeholders on their directories; see [fuse.Cover].
+// Call it before the slow parts of a start. It fails only for a mount that can never be made.
 func CoverDeclared(node config.Config, log *slog.Logger) error {
 	if len(node.Mounts) > 0 && os.Geteuid() != 0 {
 		return &config.Error{What: "declared mounts need a node that runs as root", Do: "use `shardwell mount` instead"}

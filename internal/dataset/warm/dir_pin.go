@@ -21,10 +21,11 @@ import (
 const maxUserPin = 30 * 24 * time.Hour
 
 func pinsOf(registry *dataset.Registry, owners ...string) []dataset.Pin {
-	return slices.DeleteFunc(registry.UserPins(), func(p dataset.Pin) bool { return !slices.Contains(owners, p.Tenant) })
+	isOther := func(pin dataset.Pin) bool { return !slices.Contains(owners, pin.Tenant) }
+	return slices.DeleteFunc(registry.UserPins(), isOther)
 }
 
-// isGuaranteed reports whether the owner has a limit. The administrator has none, and needs force to evict mounted data.
+// isGuaranteed reports whether the owner has a limit. Root has none, and needs force to evict mounted data.
 func (p *dirPass) isGuaranteed() bool { return p.dir.owner() != dataset.RootTenant }
 
 // pin reserves the directory for its owner, and loads what is missing. A refusal leaves an earlier pin as it was.

@@ -18,7 +18,8 @@ var pinMetrics = []Metric{
 		perPin(func(s *scrape, l pinLabels, f pinFigures) { s.emit(f.bytes, l.owner, l.dataset) }),
 	gauge("pin_expiry_timestamp_seconds", "When such a pin ends, in Unix time.", "owner", "dataset").
 		perPin(func(s *scrape, l pinLabels, f pinFigures) { s.emit(f.until, l.owner, l.dataset) }),
-	gauge("pin_cached_bytes", "This node's part of a user's or team's pin. It is complete if the sum reaches pin_bytes.",
+	gauge("pin_cached_bytes",
+		"This node's part of a user's or team's pin. It is complete if the sum reaches pin_bytes.",
 		"owner", "dataset").
 		perPin(func(s *scrape, l pinLabels, f pinFigures) {
 			if f.isMeasured {
