@@ -66,6 +66,9 @@ func runNode(ctx context.Context, s streams, cfg config.Resolved, mode mount.Tak
 	for _, name := range cfg.Ignored {
 		log.Warn("ignoring unknown environment variable", "name", name)
 	}
+	for _, w := range cfg.Warnings {
+		log.Warn(w.What, "where", w.Where, "remedy", w.Do)
+	}
 	keeper, err := mount.Acquire(ctx, cfg.Config, mode, node.Version, log)
 	if err != nil {
 		if ctx.Err() != nil {
@@ -76,6 +79,10 @@ func runNode(ctx context.Context, s streams, cfg config.Resolved, mode mount.Tak
 	if mode == mount.TakeOverCheck {
 		fmt.Fprintln(s.err, "this version can resume the keeper's mounts")
 		return nil
+	}
+	if err := mount.CoverDeclared(cfg.Config, log); err != nil {
+		keeper.Close()
+		return err
 	}
 	d, err := startDaemon(ctx, s, cfg.Config, describe(cfg.Config), keeper, log)
 	if err != nil {

@@ -182,7 +182,6 @@ func (n *Node) buildOrigins() (err error) {
 func (n *Node) buildRetention() error {
 	history := n.cluster.Ring.History()
 	n.overlay = replicated.NewOverlay(n.rpc, history.Current)
-	n.overlay.IsStandalone = len(n.cfg.Join) == 0 && n.cfg.SecretFile == "" && !n.cfg.Insecure
 	n.cluster.peers.Health().Slow.Share(n.overlay, history.Current)
 	n.policy = &dataset.Policy{
 		Self: n.id,
@@ -191,6 +190,8 @@ func (n *Node) buildRetention() error {
 		},
 		Registry: dataset.NewRegistry(dataset.Config{
 			Zone: n.cfg.Zone, Table: history.Current, Overlay: n.overlay, State: n.disks, Logger: n.log,
+			Members:   n.cluster.Group.Members,
+			PinShares: dataset.PinShares{User: int64(n.cfg.UserPinPercent), Teams: n.cfg.TeamPinPercents()},
 		}),
 		Stale:       dataset.NewStaleVersions(n.overlay, n.shares.GoMemLimit),
 		ProtectFor:  time.Duration(n.cfg.ProtectFor),
@@ -367,7 +368,6 @@ func (n *Node) buildLoaders() error {
 		OpenSnapshot: func(ctx context.Context, location string) (*warm.Snapshot, error) {
 			return n.snapshots.OpenForWarm(ctx, n.auth, n.cfg, location)
 		},
-		UserPinPercent: int64(n.cfg.UserPinPercent),
 	})
 	return nil
 }
@@ -379,8 +379,6 @@ func (n *Node) buildMounts(keeper *mount.Keeper) error {
 		Table:     n.cluster.Ring.History().Current,
 		Joined:    n.cluster.Joined(),
 		Available: n.cluster.peers.Health().Available,
-
-		AllAnnounce: n.cluster.SupportsStamps, // both came with one release
 	})
 	n.writes = &write.Service{
 		Notices:   notices,

@@ -39,6 +39,7 @@ type Scanner interface {
 type Rules interface {
 	Users() []dataset.User
 	UserPins() []dataset.Pin
+	PinAccount(owner, zone string) dataset.PinAccount
 }
 
 // Config holds the dependencies of a [Service]. All fields are required.
@@ -47,6 +48,7 @@ type Config struct {
 	Scanner  Scanner
 	Disks    *disk.Set
 	Rules    Rules
+	Zone     string // of this node; may be empty
 	Mounts   func() []*mount.Mount
 	Members  func() []*report.Member // sorted by name
 	// Locate returns the bucket through which the node reads a URI with its own credentials.
@@ -99,7 +101,7 @@ func (s *Service) GetScan(_ context.Context, req *report.ScanRequest) (*report.S
 
 // encodeTenants adds the totals of one tenant to resp, or those of all if only is empty.
 func encodeTenants(resp *report.Scan, scan *dataset.Scan, only string) {
-	resp.HasTenants = true
+	resp.HasTenants = true // without it, version 0.8 calls the totals incomplete
 	resp.Tenants = make(map[string]*report.ScannedTenant)
 	resp.PinBytes = make(map[string]int64)
 	for tenant, u := range scan.Tenants {
