@@ -59,19 +59,10 @@ func (p *Peers) Fetch(ctx context.Context, req chunk.Request, deliver chunk.Deli
 	if local, ok := errors.AsType[*transfer.DeliverError](err); ok {
 		return local.Err
 	}
-	if errors.Is(err, objstore.ErrChanged) && hasDerivedID(req.Object) {
-		return chunk.ErrNotCached
-	}
 	if errors.Is(err, chunk.ErrNotCached) {
 		f.noteStandIn()
 	}
 	return err
-}
-
-// hasDerivedID reports whether the tag of obj comes from [objstore.Traits.WithVersionID]. A member of version 0.7
-// reports such a version as changed, so only the origin can tell that it is gone.
-func hasDerivedID(obj chunk.Object) bool {
-	return objstore.BucketOf(obj).Traits().ETagIsVersionID && chunk.ParseVersion(obj.ETag).ID != ""
 }
 
 // canDownload reports whether this node reaches the origin of req, and is not excluded as slow.

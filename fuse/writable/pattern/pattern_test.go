@@ -9,6 +9,7 @@ func TestMatch(t *testing.T) {
 	}{
 		{"*.a *.b", "d/x.b", true}, {"*.a, *.b", "x.a", true}, {"*.a:*.b", ".b", true}, {"*.a", "d.a/x", false},
 		{"none", "none", false}, {"", "x", false}, {"x-[0-9]", "d/x-7", true},
+		{string(Checkpoints), "d/model.ckpt-500", true}, {string(Checkpoints), "LAST.PT", true},
 	} {
 		var l List
 		if err := l.UnmarshalText([]byte(c.list)); err != nil || l.Match(c.key) != c.want {
