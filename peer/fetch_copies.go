@@ -18,7 +18,7 @@ import (
 // first miss. In a new cluster, a dozen round trips over full links would otherwise delay all nodes of a broadcast.
 func (f *fetch) fromCachedCopies(ctx context.Context, miss error) error {
 	ids := f.possibleHolders()
-	mayRace := f.p.isStriped(f.req) && !f.req.OnlyIfCached && f.req.Priority <= chunk.Readahead
+	mayRace := f.p.isStriped(f.req.Object, f.req.ID) && !f.req.OnlyIfCached && f.req.Priority <= chunk.Readahead
 	for len(ids) > 0 && !f.expired() {
 		m, ok := f.p.acquire(ids[0])
 		ids = ids[1:]

@@ -27,7 +27,7 @@ func (p *Peers) ZoneOwners(obj chunk.Object) []string {
 
 // WholeOwners is like [Peers.ZoneOwners], but returns nil for a striped object, of which no member owns all.
 func (p *Peers) WholeOwners(obj chunk.Object) []string {
-	if p.isStriped(chunk.Request{Object: obj, ID: obj.ID()}) {
+	if p.isStriped(obj, obj.ID()) {
 		return nil
 	}
 	return p.ZoneOwners(obj)

@@ -135,7 +135,7 @@ func (v detectorView) Neighbors(choice int) (neighbors []transfer.Target) {
 
 func (v detectorView) Idle(id string) time.Duration { return v.p.health.Member(id).Idle() }
 
-func (v detectorView) IsStriped(req chunk.Request) bool { return v.p.isStriped(req) }
+func (v detectorView) IsStriped(req chunk.Request) bool { return v.p.isStriped(req.Object, req.ID) }
 
 // outcomeOf classifies the result of a request.
 func outcomeOf(ctx context.Context, err error) health.Outcome {
