@@ -68,6 +68,7 @@ type Config struct {
 	Writable bool
 	Writes   writable.Backend
 	Cluster  writable.Cluster
+	Changed  func(key string) // may be nil
 	// The next four fields are passed on to [writable.Config], which describes them.
 	LazyAppends  pattern.List
 	AtomicFiles  pattern.List
@@ -111,6 +112,8 @@ type Config struct {
 	MaxStale      time.Duration
 	Pinned        func(key string) bool
 	OutageAuthTTL time.Duration
+	// Notices, if set, tells a read-only mount what the writable mounts of the cluster have changed.
+	Notices namespace.Notices
 
 	UID, GID          uint32
 	FileMode, DirMode fs.FileMode // default 0644 and 0755

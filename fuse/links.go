@@ -33,9 +33,6 @@ func (f *fileSystem) setLinkAttr(ctx context.Context, n namespace.Node, out *gof
 // because a dataset must not be able to redirect a program to the program's own files.
 func (f *fileSystem) Readlink(_ <-chan struct{}, h *gofuse.InHeader) ([]byte, gofuse.Status) {
 	target, isSafe, err := f.ns.LinkTarget(f.conn.Context(h), h.NodeId)
-	if err == nil {
-		err = f.ns.CheckJobOpen(f.conn.Context(h), h.NodeId, f.jobs.inspect(h.Pid))
-	}
 	switch {
 	case errors.Is(err, namespace.ErrStale), err == nil && target == "": // the link has been replaced
 		return nil, gofuse.Status(syscall.ESTALE) // the kernel repeats the lookup

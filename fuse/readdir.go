@@ -27,6 +27,11 @@ func (f *fileSystem) OpenDir(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.O
 	if parent, _ := f.store.Owner(in.NodeId); parent == nil && in.NodeId != namespace.RootID {
 		return gofuse.Status(syscall.ESTALE) // the log was replaced; the kernel repeats the lookup
 	}
+	if in.Flags&syscall.O_DIRECTORY == 0 { // see namespace.Namespace.PassDir
+		if err := f.ns.CheckDir(f.conn.Context(&in.InHeader), in.NodeId); err != nil {
+			return gofuse.Status(toErrno(err))
+		}
+	}
 	out.Fh = f.reclaimer.openDir(in.NodeId)
 	return gofuse.OK
 }
@@ -55,9 +60,6 @@ func (f *fileSystem) WaitDir(ctx context.Context, in *gofuse.ReadIn) gofuse.Stat
 		}
 	}
 	err := f.reclaimer.retry(ctx, func() error { return f.ns.WaitDir(ctx, f.cursor(in), in.NodeId, pos) })
-	if err == nil && pos == 0 {
-		err = f.ns.CheckJobListing(in.NodeId, f.jobs.inspect(in.Pid))
-	}
 	return f.dirStatus(err, "list", in.NodeId, "")
 }
 

@@ -319,12 +319,12 @@ func (s *Session) OpenObjects(keys map[string]bool) []chunk.Object {
 	return slices.Collect(maps.Keys(open))
 }
 
-// Freshness returns [namespace.Namespace.Freshness], or the zero value for a writable mount.
-func (s *Session) Freshness() namespace.Freshness {
+// Changing returns [namespace.Namespace.Changing], or "" for a writable mount.
+func (s *Session) Changing() string {
 	if f, ok := s.fs.(*fileSystem); ok {
-		return f.ns.Freshness()
+		return f.ns.Changing()
 	}
-	return namespace.Freshness{}
+	return ""
 }
 
 // Ready returns a channel that is closed once the mount is usable. Until then, this process must not open files in the

@@ -29,6 +29,7 @@ func (s *Session) openWritable() (err error) {
 	f.FS, err = writable.New(writable.Config{
 		Bucket: c.Bucket, Prefix: tree.DirPrefix(c.Prefix), Rules: tree.Rules{UTF8: c.UTF8Keys},
 		Metadata: c.Metadata, Backend: c.Writes, Cluster: c.Cluster, CloseTimeout: c.CloseTimeout, Retrying: c.Retrying,
+		Changed:     c.Changed,
 		LazyAppends: c.LazyAppends, AtomicFiles: c.AtomicFiles,
 		State: c.State, OpenFiles: &s.stats.OpenFiles, Logger: c.Logger,
 		Owner: gofuse.Owner{Uid: c.UID, Gid: c.GID}, FileMode: c.FileMode | ownerWrite, DirMode: c.DirMode | ownerWrite,

@@ -124,6 +124,15 @@ func (q Query) CountRequests(n int64) {
 	}
 }
 
+// A Refresh selects cached metadata to discard: that of the keys under Prefix, in all buckets with the name of Bucket.
+type Refresh struct {
+	Bucket Bucket
+	Prefix string
+	// SparesNode keeps the metadata that was fetched with the nodes' credentials. A tenant must not take that from the
+	// mounts that would need it in an outage.
+	SparesNode bool
+}
+
 // Metadata serves object metadata to one requester. It returns the same error classes as [Store].
 // Callers must not modify a response.
 type Metadata interface {

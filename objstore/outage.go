@@ -23,6 +23,9 @@ func (e noVerdictError) Unwrap() []error { return []error{e.error, ErrNoVerdict}
 type OriginState interface {
 	// DownSince returns the start of the current outage, or the zero time. It does not block.
 	DownSince() time.Time
+	// Uptime returns the time that has passed since t, without the outages since then. A suspected outage counts as one
+	// while it is being examined. Uptime does not block.
+	Uptime(t time.Time) time.Duration
 	// AwaitOutage blocks until the origin is down and returns true, or until ctx is done and returns false. A long wait
 	// triggers probes of the origin, so call it only while a request is pending.
 	AwaitOutage(ctx context.Context) bool
@@ -35,6 +38,9 @@ type NeverDown struct{}
 
 // DownSince implements [OriginState].
 func (NeverDown) DownSince() time.Time { return time.Time{} }
+
+// Uptime implements [OriginState].
+func (NeverDown) Uptime(t time.Time) time.Duration { return time.Since(t) }
 
 // AwaitOutage implements [OriginState].
 func (NeverDown) AwaitOutage(ctx context.Context) bool {

@@ -173,7 +173,7 @@ func TestSavedResponsesServeOutageAfterRestart(t *testing.T) {
 		wantList(t, c, "dir/", "/", 2)
 		wantHead(t, c, allowStale, "single", nil)
 		wantHead(t, c, allowStale, "refreshed", nil)
-		c.Invalidate(bucket, "refreshed")
+		c.Invalidate(objstore.Refresh{Bucket: bucket, Prefix: "refreshed"})
 		c.save()
 		c.Close()
 
@@ -190,7 +190,7 @@ func TestSavedResponsesServeOutageAfterRestart(t *testing.T) {
 		wantList(t, c, "flat/1/", "/", 500)
 		wantList(t, c, "dir/", "", -1)
 		wantList(t, c, "dir/sub/", "/", -1)
-		c.Invalidate(bucket, "flat/2/")
+		c.Invalidate(objstore.Refresh{Bucket: bucket, Prefix: "flat/2/"})
 		wantHead(t, c, allowStale, "flat/2/1499", objstore.ErrUnavailable)
 
 		resume()

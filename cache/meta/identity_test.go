@@ -77,7 +77,7 @@ func TestIdentitiesAreIsolated(t *testing.T) {
 		}
 		wantRequests(t, origin, objstore.OpHead, 2)
 		wantRequests(t, origin, objstore.OpList, 2)
-		if n := c.Invalidate(bucket, "d/"); n != 6 {
+		if n := c.Invalidate(objstore.Refresh{Bucket: bucket, Prefix: "d/"}); n != 6 {
 			t.Errorf("Invalidate = %d, want 6", n)
 		}
 	})

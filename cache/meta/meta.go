@@ -242,18 +242,18 @@ func (c *Cache) wait(
 	}
 }
 
-// Invalidate discards all responses about keys under prefix, including responses that are still in flight. It applies
-// to every bucket that matches bucket according to [objstore.Bucket.SameName]. It returns the number of cached
-// responses that it discarded.
-func (c *Cache) Invalidate(bucket objstore.Bucket, prefix string) int {
+// Invalidate discards all responses that r selects, including responses that are still in flight. It applies to every
+// bucket that matches according to [objstore.Bucket.SameName]. It returns the number of cached responses that it
+// discarded.
+func (c *Cache) Invalidate(r objstore.Refresh) int {
 	now := time.Now()
 	c.mu.Lock()
-	c.invalidations = append(c.recentInvalidations(now), invalidation{bucket: bucket, prefix: prefix, at: now})
+	c.invalidations = append(c.recentInvalidations(now), invalidation{Refresh: r, at: now})
 	if len(c.invalidations) > maxInvalidations { // collapse into one that covers everything
 		c.invalidations = append(c.invalidations[:0], invalidation{all: true, at: now})
 	}
 	c.mu.Unlock()
-	f := invalidation{bucket: bucket, prefix: prefix}
+	f := invalidation{Refresh: r}
 	dropped := c.store.invalidate(func(resp *response) bool { return f.covers(resp.request) })
 	c.fallback.reset()
 	c.dirty.Store(true)
@@ -265,10 +265,9 @@ const maxInvalidations = 256
 
 // An invalidation records a call to Invalidate.
 type invalidation struct {
-	bucket objstore.Bucket
-	prefix string
-	at     time.Time
-	all    bool
+	objstore.Refresh
+	at  time.Time
+	all bool
 }
 
 // covers reports whether the response to a request can include a key under the prefix.
@@ -276,8 +275,11 @@ func (f invalidation) covers(r request) bool {
 	if f.all {
 		return true
 	}
-	return f.bucket.SameName(r.bucket) &&
-		(strings.HasPrefix(r.name, f.prefix) || (r.list && strings.HasPrefix(f.prefix, r.name)))
+	if f.SparesNode && r.identity == chunk.NodeIdentity {
+		return false
+	}
+	return f.Bucket.SameName(r.bucket) &&
+		(strings.HasPrefix(r.name, f.Prefix) || (r.list && strings.HasPrefix(f.Prefix, r.name)))
 }
 
 // invalidatedAt returns the earliest fetch time that is still valid for a request.

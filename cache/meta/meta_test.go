@@ -216,7 +216,7 @@ func TestInvalidate(t *testing.T) {
 			{"b", "zz", 3, 4}, // affects the listing of the whole bucket
 			{"b", "a/x", 4, 6}, {"b", "a/", 6, 8}, {"c", "", 6, 8}, {"b", "", 9, 11},
 		} {
-			c.Invalidate(objstore.Bucket{Origin: bucket.Origin, Name: step.bucket}, step.prefix)
+			c.Invalidate(objstore.Refresh{Bucket: objstore.Bucket{Origin: bucket.Origin, Name: step.bucket}, Prefix: step.prefix})
 			time.Sleep(time.Second)
 			check()
 			wantRequests(t, origin, objstore.OpHead, step.heads)
@@ -231,7 +231,7 @@ func TestInvalidate(t *testing.T) {
 			done <- true
 		}()
 		synctest.Wait()
-		c.Invalidate(bucket, "a/")
+		c.Invalidate(objstore.Refresh{Bucket: bucket, Prefix: "a/"})
 		origin.ResetCounts()
 		go func() {
 			c.Head(t.Context(), asNode, maxAge(time.Hour), "a/x")
@@ -244,7 +244,7 @@ func TestInvalidate(t *testing.T) {
 		wantRequests(t, origin, objstore.OpHead, 1)
 
 		for i := range 2 * maxInvalidations {
-			c.Invalidate(bucket, fmt.Sprint(i))
+			c.Invalidate(objstore.Refresh{Bucket: bucket, Prefix: fmt.Sprint(i)})
 		}
 		if n := len(c.invalidations); n > maxInvalidations {
 			t.Errorf("%d invalidations retained", n)

@@ -170,11 +170,11 @@ func TestResponseInvalidatedInFlightIsNotCached(t *testing.T) {
 		gate := origin.Hold(objstore.OpHead)
 		go wantHead(t, c, maxAge(time.Hour), "k", nil)
 		time.Sleep(time.Second)
-		c.Invalidate(bucket, "k")
+		c.Invalidate(objstore.Refresh{Bucket: bucket, Prefix: "k"})
 		gate.Open()
 		time.Sleep(3 * DefaultTimeout)
 		origin.Delete("k")
-		c.Invalidate(bucket, "other")
+		c.Invalidate(objstore.Refresh{Bucket: bucket, Prefix: "other"})
 		_, _, err := c.Head(t.Context(), asNode, maxAge(time.Hour), "k")
 		if !errors.Is(err, objstore.ErrNotExist) {
 			t.Errorf("Head: %v, want ErrNotExist", err)
@@ -283,9 +283,9 @@ func TestInvalidationInFlightOutlastsManyOthers(t *testing.T) {
 		gate := origin.Hold(objstore.OpHead)
 		go wantHead(t, c, maxAge(time.Hour), "k", nil)
 		time.Sleep(time.Second)
-		c.Invalidate(bucket, "k")
+		c.Invalidate(objstore.Refresh{Bucket: bucket, Prefix: "k"})
 		for range maxInvalidations {
-			c.Invalidate(bucket, "other")
+			c.Invalidate(objstore.Refresh{Bucket: bucket, Prefix: "other"})
 		}
 		gate.Open()
 		time.Sleep(time.Second)

@@ -30,7 +30,7 @@ func TestReplacedAfterInvalidate(t *testing.T) {
 	}
 	check(1)
 	for range 2 { // the second call has no effect
-		c.Invalidate(bucket, "a/")
+		c.Invalidate(objstore.Refresh{Bucket: bucket, Prefix: "a/"})
 	}
 	origin.Put("a/k", []byte("22"))
 	check(2)

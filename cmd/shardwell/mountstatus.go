@@ -139,16 +139,11 @@ func formatReport(dir string, r *report.MountStatus) string {
 	if p.GetOpens() > 0 && len(p.OriginRequests) > 0 {
 		line("Requests", "%s to the origin for %s", formatRequests(p), count(p.Opens, "open"))
 	}
-	if r.BulkFiles > 0 {
-		line("Freshness", "%d samples may be %.0f s out of date; run `shardwell refresh` after changing some",
-			r.BulkFiles, r.BulkTtlSeconds)
-	}
 	if r.ChangingFile != "" {
-		ttl := max(namespace.DefaultTTL.Seconds(), r.BulkTtlSeconds) // a shorter one would list samples more often
 		line("Changing", "programs keep seeing changes, most recently to %s, and each expires the cached metadata; "+
 			"read such files through a separate mount, "+
 			"or use `--consistency ttl=%.0fs` if files need not match each other",
-			printable.String(r.ChangingFile), ttl)
+			printable.String(r.ChangingFile), namespace.DefaultTTL.Seconds())
 	}
 	if p.GetWrittenBytes() > 0 {
 		line("Written", "%s", size(p.WrittenBytes))

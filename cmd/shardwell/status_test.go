@@ -117,11 +117,9 @@ Passthrough: the kernel served 8 of 9 opens from this node's cache; those reads 
 	}
 }
 
-func TestAdvisedTTLIsNotShorterThanTheCurrentOne(t *testing.T) {
-	for bulkSeconds, want := range map[float64]string{0: "ttl=60s", 900: "ttl=900s"} {
-		got := formatReport("/data", &report.MountStatus{ChangingFile: "heartbeat", BulkTtlSeconds: bulkSeconds})
-		if _, after, _ := strings.Cut(got, "separate mount"); !strings.Contains(after, want) {
-			t.Errorf("want a separate mount, and then %s:\n%s", want, got)
-		}
+func TestChangingFileComesWithAdvice(t *testing.T) {
+	got := formatReport("/data", &report.MountStatus{ChangingFile: "heartbeat"})
+	if _, after, _ := strings.Cut(got, "separate mount"); !strings.Contains(after, "ttl=60s") {
+		t.Errorf("want a separate mount, and then a TTL:\n%s", got)
 	}
 }

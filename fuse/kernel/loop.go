@@ -171,7 +171,12 @@ func (c *Conn) serveInline(req []byte) (served bool) {
 			return false
 		}
 		errno = c.replyFixed(h.Unique, syscall.Errno(status), bytesOf(&out))
-	case opStatfs, opOpendir, opReleasedir:
+	case opOpendir:
+		if as[gofuse.OpenIn](req).Flags&syscall.O_DIRECTORY == 0 { // its lookup may have left a check to this request
+			return false
+		}
+		errno = c.serveFixed(req)
+	case opStatfs, opReleasedir:
 		errno = c.serveFixed(req)
 	case opOpen:
 		var out gofuse.OpenOut

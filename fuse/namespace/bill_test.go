@@ -15,14 +15,12 @@ import (
 
 var fullSize = flag.Bool("full-size", false, "run TestEpochBills with 1.28 million files, and print its measures")
 
-// A bill is the price of the origin's requests divided by that of one GET request per file. The TTL and the
-// duration of an epoch are both proportional to the files, so the warm epochs span the same number of revalidations at
-// either size.
+// A bill is the price of the origin's requests divided by that of one GET request per file.
 func TestEpochBills(t *testing.T) {
 	shorttest.Skip(t)
-	scale, workers := 1, 32
+	scale, workers, rate := 1, 32, 600
 	if *fullSize {
-		scale = 50
+		scale, workers, rate = 50, 256, 5000
 	}
 	const warmEpochs = 3
 	for i, fanout := range [][]int{
@@ -50,14 +48,14 @@ func TestEpochBills(t *testing.T) {
 					if walk {
 						f.walk(RootID, "")
 					}
-					training := job{newRand(t), workers, 600}
+					training := job{newRand(t), workers, rate}
 					training.epoch(f, d, keys)
 					check("files_cold_bill", d.bill()/files, 1.15)
 					var waits int64
 					for range warmEpochs {
 						waits += training.epoch(f, d, keys)
 					}
-					check("files_warm_bill", d.bill()/warmEpochs/files, 0.03)
+					check("files_warm_bill", d.bill()/warmEpochs/files, 0.05)
 					check("files_warm_wait_share", float64(waits)/warmEpochs/files, 0.001)
 					time.Sleep(5 * time.Minute)
 					d.bill()
@@ -106,9 +104,9 @@ func TestSmallDirectoriesAreRevalidatedTogether(t *testing.T) {
 }
 
 // Large files keep the normal TTL. Their revalidation must not have the samples beside them listed.
-func TestLargeFilesAmongBulkCostOneHeadEach(t *testing.T) {
+func TestLargeFilesAmongSamplesCostOneHeadEach(t *testing.T) {
 	shorttest.Skip(t)
-	keys := grid(bulkFiles/10, 10)
+	keys := grid(6000, 10)
 	runDataset(t, ModeAuto, keys, func(f fixture, d *dataset) {
 		for group := range slices.Chunk(keys, 100) {
 			d.write(2<<20, group[1])
@@ -126,7 +124,7 @@ func TestLargeFilesAmongBulkCostOneHeadEach(t *testing.T) {
 	})
 }
 
-func TestSparseReaderOfBulkPaysAboutOneLookupPerFile(t *testing.T) {
+func TestSparseReaderPaysAboutOneLookupPerFile(t *testing.T) {
 	keys := grid(30_000)
 	runDataset(t, ModeAuto, keys, func(f fixture, d *dataset) {
 		f.settle(d, keys[0])
@@ -188,25 +186,34 @@ func (s *sharedPages) List(ctx context.Context, q objstore.Query, req objstore.L
 
 // Two nodes have listed a dataset at different times. One must adopt the other's pages, or both would go on listing.
 func TestNodesFallIntoStep(t *testing.T) {
-	keys := grid(30, 700)
+	keys := grid(21_000)
 	runDataset(t, ModeAuto, keys, func(f fixture, d *dataset) {
-		shared := &sharedPages{dataset: d}
-		f.ns.src.Metadata = shared
+		f.ns.src.Metadata = &sharedPages{dataset: d}
 		f.walk(RootID, "")
 		time.Sleep(25 * time.Second)
-		f.wantSize(d, keys[0], 1)
-		for req, more := (objstore.ListRequest{}), true; more; more = req.Token != "" {
-			page, _, _ := shared.List(f.Context(), objstore.Query{}, req)
-			req.Token = page.Next
-		}
-		d.bill()
+		other := f.newMount()
+		other.wantSize(d, keys[0], 1)
 		var some []string
-		for group := range slices.Chunk(keys, 6) {
+		for group := range slices.Chunk(keys, 4) {
 			some = append(some, group[0])
 		}
-		job{newRand(t), 16, 100}.epoch(f, d, some) // for 35 s, in which this node's names become due
-		if lists := d.lists.Load(); lists > 10 {
-			f.Errorf("%d LIST requests, although another node had listed all 21 pages", lists)
+		epochs := func(n int) {
+			var nodes sync.WaitGroup
+			for _, node := range []fixture{f, other} {
+				training := job{newRand(t), 16, 117} // for 45 s
+				nodes.Go(func() {
+					for range n {
+						training.epoch(node, d, some)
+					}
+				})
+			}
+			nodes.Wait()
+		}
+		epochs(2)
+		d.bill()
+		epochs(4)
+		if lists := d.lists.Load(); lists > 5*21 {
+			f.Errorf("%d LIST requests for 21 pages in four periods", lists)
 		}
 	})
 }

@@ -336,7 +336,7 @@ func (s *source) raiseAbove(ctx context.Context, d *directory, changes hiddenCha
 	if changes.count == 1 {
 		only = ref{d.log, changes.last}
 	}
-	if time.Since(changes.by) > s.longestTTL() {
+	if time.Since(changes.by) > s.maxAge.entry {
 		changes.key = ""
 	}
 	by := s.Store.RoundUp(changes.by)
@@ -346,8 +346,6 @@ func (s *source) raiseAbove(ctx context.Context, d *directory, changes hiddenCha
 	d.mu.Unlock()
 	return sleepUntil(ctx, mark.settles)
 }
-
-func (s *source) longestTTL() time.Duration { return max(s.maxAge.entry, s.bulk.census.Load().longest) }
 
 func sleepUntil(ctx context.Context, t time.Time) error {
 	if wait := time.Until(t); wait > 0 {

@@ -103,14 +103,14 @@ func (s *source) dateChange(e tree.Entry, proof evidence, mark *watermark) (happ
 		return time.Time{}, false
 	}
 	written := s.changes.writtenBy(e.ModTime)
-	return written, !mark.covers(written, now, s.longestTTL())
+	return written, !mark.covers(written, now, s.maxAge.entry)
 }
 
 // covers reports whether all metadata from before a write has expired, so that the write need not count as a change.
-func (w *watermark) covers(written, now time.Time, longestTTL time.Duration) bool {
+func (w *watermark) covers(written, now time.Time, ttl time.Duration) bool {
 	expiredInMount := !written.After(w.others)
-	// Just after the watermark has risen, the kernel still has entries from before it, but none older than longestTTL.
-	kernelLags := now.Before(w.settles) && now.Sub(written) < longestTTL
+	// Just after the watermark has risen, the kernel still has entries from before it, but none older than ttl.
+	kernelLags := now.Before(w.settles) && now.Sub(written) < ttl
 	return expiredInMount && !kernelLags
 }
 

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"flag"
-	"hash/maphash"
 	"math/rand/v2"
 	"path"
 	"slices"
@@ -340,12 +339,6 @@ func runHistory(f fixture, mode Mode, seed uint64) {
 	if k.exempt {
 		src.samples.seen.Add(fileType([]byte(path.Base(keys[3]))), minSimilarFiles)
 	}
-	samples := make(map[class]time.Duration)
-	if mode == ModeAuto {
-		c := class{depth: 2, extension: maphash.String(classSeed, ".jpg"), numbered: true}
-		samples[c] = maxBulkTTL
-		src.bulk.census.Store(&census{ttls: samples, longest: maxBulkTTL})
-	}
 	actions := []func(){
 		func() { b.apply(write{randomKey(), b.intN(3) == 0}) },
 		func() { _, _, _ = b.Head(f.Context(), objstore.Query{}, randomKey()) }, // as another node would
@@ -363,7 +356,6 @@ func runHistory(f fixture, mode Mode, seed uint64) {
 		if b.intN(10) == 0 {
 			_ = f.ns.Invalidate(randomKey())
 		}
-		src.countSamples(f.Context(), src.Store.Root(), samples, make(map[class]int64))
 		var programs sync.WaitGroup
 		for range 1 + b.intN(8) {
 			programs.Go(func() {
@@ -394,7 +386,7 @@ func TestOnlyChangesThatAreSeenCostRequests(t *testing.T) {
 			f.origin.Put("data/log", []byte("changed"))
 			f.origin.Put("new", nil)
 			time.Sleep(testTTL * 2 / 3)
-			f.ns.walker.start(scope{stateOf(f.ns.src.Store.Known(data)), oneDir}, 1, need{maxAge: testTTL})
+			f.ns.walker.start(scope{stateOf(f.ns.src.Store.Known(data)), oneDir}, 1, need{})
 			time.Sleep(time.Second)
 			wantRequests := func(after string, want bool) {
 				before := f.origin.heads.Load() + f.origin.lists.Load()
@@ -437,11 +429,11 @@ func TestPolledFileCostsLittleAndIsReported(t *testing.T) {
 		if bill := d.bill() / float64(2*minutes*len(keys)); bill > 0.15 {
 			f.Errorf("bill = %.3f", bill)
 		}
-		if got := f.ns.Freshness().Changing; got != "heartbeat" {
+		if got := f.ns.Changing(); got != "heartbeat" {
 			f.Errorf("the changing file is %q", got)
 		}
 		time.Sleep(repeatGap)
-		if got := f.ns.Freshness().Changing; got != "" {
+		if got := f.ns.Changing(); got != "" {
 			f.Errorf("%q is still reported after it has stopped changing", got)
 		}
 	})

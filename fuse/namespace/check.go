@@ -39,7 +39,7 @@ func (ns *Namespace) checkRoot(ctx context.Context, uri string, maxAge time.Dura
 		return nil
 	}
 	key := strings.TrimSuffix(prefix, "/")
-	if _, _, err := s.head(ctx, key, maxAge); err == nil {
+	if _, _, err := s.head(ctx, key, maxAge, anyStale); err == nil {
 		return rootError{uri + " names an object, not a directory: mount its parent", objstore.ErrInvalid}
 	}
 	if s.Bucket.Name != "" {

@@ -29,8 +29,8 @@ type directory struct {
 	time   atomic.Pointer[dirTime] // nil if unknown
 	readAt atomic.Int64            // when a program last began to read the directory, in Unix nanoseconds
 
-	received atomic.Int64 // names that the listings for readers have brought
-	bulkTTL  atomic.Int64 // the longest TTL of a bulk file in or below the directory, in nanoseconds; 0 without any
+	received atomic.Int64           // names that the listings for readers have brought
+	spans    atomic.Pointer[[]span] // nil if no listing has brought a file
 
 	mu      sync.Mutex // also held to add a record
 	listed  time.Time  // time of the last complete listing, or zero
@@ -57,6 +57,7 @@ type listing struct {
 	heldGen dirlog.Generation // of that page
 	seen    bitset            // records that a page confirmed
 	count   int               // names so far
+	spans   []span            // so far
 	// overDirs holds files that have the name of a known directory, by the
 	// directory's index. An unsorted origin may still list the directory, so
 	// they are recorded only after the last page.

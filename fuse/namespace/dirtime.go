@@ -69,9 +69,10 @@ func (ls *lister) cachedTime(r ref) (modTime time.Time, needed bool) {
 }
 
 // StatWithTime returns the attributes of a node. Unlike Stat, it first fetches a directory's modification time if
-// [Node.NeedsTime] is set. The directory keeps its previous time if the request fails, if the origin is down, or if a
-// running listing will supply the time. StatWithTime returns [ErrStale] for an unknown or deleted node.
-func (ns *Namespace) StatWithTime(ctx context.Context, id uint64) (Node, error) {
+// [Node.NeedsTime] is set. The directory keeps its previous time if the request fails or the origin is down. isOpening
+// reports whether the caller is opening a file, which cannot show it the time. StatWithTime returns [ErrStale] for an
+// unknown or deleted node.
+func (ns *Namespace) StatWithTime(ctx context.Context, id uint64, isOpening func() bool) (Node, error) {
 	n, err := ns.Stat(id)
 	if err != nil || !n.NeedsTime || ns.src.originDown() {
 		return n, err
@@ -80,12 +81,11 @@ func (ns *Namespace) StatWithTime(ctx context.Context, id uint64) (Node, error) 
 	if err != nil {
 		return n, err
 	}
-	// Programs that open files from a list pass through thousands of directories before the walk lists them. Skip the
-	// request for those: a program that compares the times of directories reads their parent first.
-	onPath := stateOf(r.dir).readAt.Load() == 0
-	if onPath && ns.src.Store.Records() >= pageNames && ns.walker.covers(stateOf(r.dir)) {
+	// Programs that open files from a list pass through thousands of directories before the walk brings their times.
+	if ns.src.Store.Records() >= pageNames && ns.walker.covers(stateOf(r.dir)) && isOpening() {
 		return n, nil
 	}
+	onPath := stateOf(r.dir).readAt.Load() == 0
 	ctx, cancel := ns.src.withTimeout(ctx)
 	defer cancel()
 	objstore.UntilOutage(ctx, ns.src.Origin, nil, func(ctx context.Context) {
@@ -165,7 +165,7 @@ func (s *source) requestTime(ctx context.Context, prefix string) (time.Time, err
 		}
 	}
 	s.Stats.Heads.Add(1)
-	return objstore.DirTime(ctx, s.Metadata, s.query(s.maxAge.entry, true), prefix)
+	return objstore.DirTime(ctx, s.Metadata, s.query(s.maxAge.entry, s.floor(prefix, ""), true), prefix)
 }
 
 // awaitFirstPage waits if a listing of d has just started.

@@ -8,6 +8,8 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
+func isStat() bool { return false }
+
 // However a program reaches a directory, it has the time that a writable mount shows.
 func TestDirectoryTimesMatchBucket(t *testing.T) {
 	rng := newRand(t)
@@ -29,7 +31,7 @@ func TestDirectoryTimesMatchBucket(t *testing.T) {
 					if rng.IntN(2) == 0 {
 						f.lookupPath(dirs[i] + "/b")
 					}
-					got, err := f.ns.StatWithTime(f.Context(), f.lookup(RootID, dirs[i]).ID)
+					got, err := f.ns.StatWithTime(f.Context(), f.lookup(RootID, dirs[i]).ID, isStat)
 					want, _ := objstore.DirTime(f.Context(), f.origin, objstore.Query{}, dirs[i]+"/")
 					if err != nil || !got.ModTime.Equal(want) {
 						f.Fatalf("round %d: %s has time %v, want %v: %v", round, dirs[i], got.ModTime, want, err)
@@ -53,13 +55,26 @@ func TestDirectoryTimesAreCheap(t *testing.T) {
 		f.origin.set(faults{latency: latency})
 		start := time.Now()
 		for i := range 2 * dirs {
-			if _, err := f.ns.StatWithTime(f.Context(), f.lookup(RootID, fmt.Sprintf("%03d", i%dirs)).ID); err != nil {
+			if _, err := f.ns.StatWithTime(f.Context(), f.lookup(RootID, fmt.Sprintf("%03d", i%dirs)).ID, isStat); err != nil {
 				f.Fatal(err)
 			}
 		}
 		f.wantRequests(0, dirs)
 		if waits := time.Since(start) / latency; waits > dirs/20 {
 			f.Errorf("%d round trips for %d directories", waits, dirs)
+		}
+	})
+}
+
+func TestStatDuringListingOfTreeGetsRealTimes(t *testing.T) {
+	keys := grid(2000, 10)
+	runDataset(t, ModeAuto, keys, func(f fixture, d *dataset) {
+		for _, i := range newRand(t).Perm(len(keys))[:200] {
+			dir, _ := splitKey(keys[i])
+			got, err := f.ns.StatWithTime(f.Context(), f.lookupPath(dir[:len(dir)-1]).ID, isStat)
+			if want := d.info(0).ModTime; err != nil || !got.ModTime.Equal(want) {
+				f.Fatalf("%s has time %v, want %v: %v", dir, got.ModTime, want, err)
+			}
 		}
 	})
 }

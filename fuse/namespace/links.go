@@ -28,7 +28,7 @@ func (ns *Namespace) LinkTarget(ctx context.Context, id uint64) (target string, 
 	obj := ns.src.object(file)
 	var info objstore.Info
 	head := func(ctx context.Context) (_ result, err error) {
-		info, _, err = ns.src.head(ctx, obj.Key, Forever)
+		info, _, err = ns.src.head(ctx, obj.Key, Forever, anyStale)
 		if isOtherVersion(info, err, obj.ETag) {
 			info, err = ns.headAgain(ctx, file)
 		}
@@ -74,6 +74,6 @@ func (ns *Namespace) headAgain(ctx context.Context, file ref) (objstore.Info, er
 	if current.ref != file {
 		return objstore.Info{}, ErrStale
 	}
-	info, _, err := ns.src.head(ctx, file.dir.Prefix+name, 0)
+	info, _, err := ns.src.head(ctx, file.dir.Prefix+name, 0, refuseStale)
 	return info, err
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"iter"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/shardwell/shardwell/fuse/dirlog"
@@ -16,13 +15,13 @@ import (
 
 // A lister runs directory listings and streams them to concurrent readers.
 type lister struct {
-	src           *source
-	limit         listingLimit
-	invalidations atomic.Int64 // calls to Namespace.Invalidate
+	src     *source
+	renewer *renewer
+	limit   listingLimit
 }
 
-func newLister(src *source) *lister {
-	return &lister{src: src, limit: listingLimit{memory: src.Listings}}
+func newLister(src *source, r *renewer) *lister {
+	return &lister{src: src, renewer: r, limit: listingLimit{memory: src.Listings}}
 }
 
 // stateOf returns the listing state of a directory.
@@ -124,7 +123,7 @@ func (ls *lister) wait(ctx context.Context, r reader, pos uint32) error {
 		if IsTransient(err) && !errors.Is(err, errListingIdle) && ls.bypass(d, l) {
 			return nil
 		}
-		if ls.src.usableInOutage(d.listedAt()) && awaitsVerdict(ctx, err) {
+		if ls.src.listingUsableInOutage(d, d.listedAt()) && awaitsVerdict(ctx, err) {
 			return ls.wait(ctx, r, pos)
 		}
 		err = errors.Join(ctx.Err(), err)
@@ -145,7 +144,7 @@ func (ls *lister) awaitProgress(ctx context.Context, d *directory, l *listing, p
 		case <-ctx.Done():
 		}
 	}
-	if !ls.src.usableInOutage(d.listedAt()) {
+	if !ls.src.listingUsableInOutage(d, d.listedAt()) {
 		wait(ctx)
 		return
 	}
@@ -157,7 +156,7 @@ func (ls *lister) awaitProgress(ctx context.Context, d *directory, l *listing, p
 func (ls *lister) bypass(d *directory, l *listing) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if !ls.src.usableInOutage(d.listed) || !ls.src.originDown() {
+	if !ls.src.listingUsableInOutage(d, d.listed) || !ls.src.originDown() {
 		return false
 	}
 	ls.src.Origin.CountStale()
@@ -196,7 +195,7 @@ func (ls *lister) ensureListing(r reader, pos uint32) (_ *listing, retry <-chan 
 	switch l := d.listing; {
 	case l != nil:
 		return l, nil
-	case ls.src.usableInOutage(d.listed) && down:
+	case ls.src.listingUsableInOutage(d, d.listed) && down:
 		ls.src.Origin.CountStale()
 		return nil, nil
 	}
@@ -213,7 +212,7 @@ func (ls *lister) start(d *directory) *listing {
 	l := newListing(d.log, ls.src.Rules)
 	l.cancel = cancel
 	d.listing = l
-	allowStale := !ls.src.usableInOutage(d.listed) // otherwise the previous listing is the fallback
+	allowStale := !ls.src.listingUsableInOutage(d, d.listed) // otherwise the previous listing is the fallback
 	relist := ls.shouldRelist(d)
 	ls.src.tasks.Go(func() {
 		err := dirlog.CatchFault(func() error { return ls.run(ctx, d, l, allowStale) })
@@ -230,21 +229,31 @@ func (ls *lister) start(d *directory) *listing {
 }
 
 func (ls *lister) run(ctx context.Context, d *directory, l *listing, allowStale bool) error {
-	var gen dirlog.Generation // of d before the latest request
-	var at time.Time          // when the latest page was current
+	var latest stampedPage
+	isLarge := true // until the first page shows otherwise; such a listing may predate a new job
 	list := func(ctx context.Context, req objstore.ListRequest) (page objstore.Page, err error) {
-		gen = d.log.Generation()
-		page, at, err = ls.src.list(ctx, req, ls.src.maxAge.page, allowStale)
+		s := ls.src
+		gen := d.log.Generation()
+		var at time.Time
+		if isLarge {
+			q := s.query(s.maxAge.page, s.Notices.Changed(req.Prefix, ""), allowStale)
+			page, at, err = s.listSince(ctx, req, q)
+			isLarge = req.Token != "" || (page.Next != "" && len(page.Objects)+len(page.Prefixes) >= pageNames)
+		}
+		if !isLarge && err == nil && (at.IsZero() || at.Before(*s.began.Load())) {
+			page, at, err = s.list(ctx, req, s.maxAge.page, allowStale)
+		}
 		if err != nil {
 			return page, fmt.Errorf("list %q: %w", req.Prefix, err)
 		}
+		latest = stampedPage{page, at, gen, ls.renewer.newPage(req, page, at)}
 		return page, nil
 	}
 	for page, err := range d.pages(ctx, list) {
 		if err != nil {
 			return err
 		}
-		if err := ls.addPage(d, l, page, at, gen); err != nil || page.Next == "" {
+		if err := ls.addPage(d, l, latest); err != nil || page.Next == "" {
 			return err
 		}
 		if err := d.throttle(ctx, l); err != nil {
@@ -259,14 +268,22 @@ func (d *directory) pages(ctx context.Context, list objstore.ListFunc) iter.Seq2
 	return objstore.Pages(ctx, list, objstore.ListRequest{Prefix: d.log.Prefix, Delimiter: "/"})
 }
 
-func (ls *lister) addPage(d *directory, l *listing, page objstore.Page, at time.Time, gen dirlog.Generation) error {
+// A stampedPage holds the entries of one directory on a page, and where they came from.
+type stampedPage struct {
+	objstore.Page
+	at      time.Time         // when the page was current
+	gen     dirlog.Generation // of the directory before the request
+	renewal *renewal          // may be nil
+}
+
+func (ls *lister) addPage(d *directory, l *listing, page stampedPage) error {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if d.listing != l {
 		return context.Canceled
 	}
 	d.received.Add(int64(len(page.Objects) + len(page.Prefixes)))
-	return ls.record(d, l, page, at, gen)
+	return ls.record(d, l, page)
 }
 
 // listPage requests and records one page of a listing that has no readers.
@@ -280,11 +297,12 @@ func (ls *lister) listPage(
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return page, ls.record(d, l, page, at, gen)
+	return page, ls.record(d, l, stampedPage{page, at, gen, ls.renewer.newPage(req, page, at)})
 }
 
 // record stores a page and wakes the readers of l. d.mu must be held.
-func (ls *lister) record(d *directory, l *listing, page objstore.Page, at time.Time, gen dirlog.Generation) error {
+func (ls *lister) record(d *directory, l *listing, stamped stampedPage) error {
+	page, at, gen := stamped.Page, stamped.at, stamped.gen
 	if len(page.Objects)+len(page.Prefixes) > 0 {
 		d.log.ConfirmPath(at)
 	}
@@ -316,6 +334,7 @@ func (ls *lister) record(d *directory, l *listing, page objstore.Page, at time.T
 	if !slices.ContainsFunc(l.pages.Held(), func(e tree.Entry) bool { return slices.Contains(held, e) }) {
 		l.heldAt, l.heldGen = at, gen
 	}
+	ls.renewer.addSpan(d, l, page, stamped.renewal)
 	l.bypassed = false
 	l.broadcast()
 	if page.Next == "" {

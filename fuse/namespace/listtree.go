@@ -78,7 +78,7 @@ type knownTree struct {
 
 // add collects the objects below d, which may be nil. It returns false if some are unknown, or there are too many.
 func (t *knownTree) add(d *dirlog.Dir) bool {
-	if d == nil || time.Since(d.Listed()) > max(DefaultTTL, t.src.maxAge.entry, stateOf(d).longestTTL()) {
+	if d == nil || time.Since(d.Listed()) > max(sharedPageAge, t.src.maxAge.entry) {
 		return false
 	}
 	t.names += d.Records()

@@ -19,9 +19,10 @@ const (
 
 // A resolver looks up and revalidates single names.
 type resolver struct {
-	src    *source
-	lister *lister
-	walker *walker
+	src     *source
+	lister  *lister
+	walker  *walker
+	renewer *renewer
 }
 
 // A missingKey includes the generation so that invalidation makes it unreachable.
@@ -63,7 +64,7 @@ func (r *resolver) last(d *dirlog.Dir, name string) (result, bool) {
 
 // absence returns the result for a name that was missing at the given time.
 func (s *source) absence(d *dirlog.Dir, name string, verified time.Time) result {
-	if s.beforeJob(verified) && !s.inLargeDataset(d, name, 0) {
+	if verified.Before(s.floor(d.Prefix, name)) {
 		return result{ttl: -1}
 	}
 	return result{ttl: s.validFor(verified, s.maxAge.missing)}
@@ -71,24 +72,16 @@ func (s *source) absence(d *dirlog.Dir, name string, verified time.Time) result 
 
 // result returns an existing record with its remaining lifetime.
 func (s *source) result(r ref) result {
-	res := result{ref: r, maxAge: s.maxAge.entry}
-	if r.view().Kind == tree.File {
-		res.maxAge = s.maxAge.file
+	v := r.view()
+	maxAge := s.maxAge.entry
+	if v.Kind == tree.File {
+		maxAge = s.maxAge.file
 	}
 	verified := r.dir.Verified(r.index)
-	if time.Since(verified) > res.maxAge/2 && s.bulk.appliesTo(verified) { // a younger record need not be classified
-		res.maxAge = max(res.maxAge, s.bulkTTL(r))
+	if verified.Before(s.changes.current().floor(r)) || verified.Before(s.floor(r.dir.Prefix, string(v.Name))) {
+		return result{ref: r, ttl: -1}
 	}
-	res.ttl = remaining(verified, res.maxAge)
-	if verified.Before(s.changes.current().floor(r)) {
-		res.ttl = -1
-	}
-	if s.beforeJob(verified) {
-		if v := r.view(); v.Kind == tree.File && !s.inLargeDataset(r.dir, string(v.Name), v.Size) {
-			res.ttl = -1
-		}
-	}
-	return res
+	return result{ref: r, ttl: remaining(verified, maxAge)}
 }
 
 // cached returns the result for name if no origin request is needed.
@@ -97,7 +90,7 @@ func (r *resolver) cached(d *dirlog.Dir, name string) (result, bool) {
 	if !ok || res.ttl >= 0 {
 		return res, ok
 	}
-	if !r.src.resultUsableInOutage(res) || !r.src.originDown() {
+	if !r.src.originDown() || !r.src.resultUsableInOutage(res) {
 		return result{}, false
 	}
 	r.src.Origin.CountStale()
@@ -110,7 +103,6 @@ func (r *resolver) lookup(ctx context.Context, d *dirlog.Dir, name string) (resu
 	revalidate := func(ctx context.Context) (result, error) { return r.revalidate(ctx, d, name, last) }
 	switch {
 	case ok && last.ttl >= 0:
-		r.walker.hit(last)
 		return last, nil
 	case !ok || !r.src.resultUsableInOutage(last):
 		return revalidate(ctx)
@@ -134,7 +126,10 @@ func (r *resolver) revalidate(ctx context.Context, d *dirlog.Dir, name string, l
 	if isDir && !d.Verified(last.index).IsZero() {
 		witness = r.src.firstFile(last.ref)
 	}
-	if r.walker.miss(ctx, stateOf(d), last, last.missing() || (isDir && witness.dir == nil), resolved) {
+	isProbe := last.missing() || (isDir && witness.dir == nil)
+	// A file system is asked about each name on a page, so listing it again would save nothing.
+	mayWalk := last.missing() || (!r.renewer.miss(last.ref) && r.src.Bucket.Name != "")
+	if mayWalk && r.walker.miss(ctx, stateOf(d), last, isProbe, resolved) {
 		return res, nil
 	}
 	if witness.dir != nil {
@@ -168,7 +163,7 @@ func (s *source) firstFile(r ref) ref {
 // confirmPath verifies the directories above a file by a HEAD request for it, which costs a twelfth of a LIST request.
 // It returns the time of the response, and false if the origin does not show the file.
 func (s *source) confirmPath(ctx context.Context, file ref) (time.Time, bool) {
-	_, at, err := s.head(ctx, s.object(file).Key, s.maxAge.page)
+	_, at, err := s.head(ctx, s.object(file).Key, s.maxAge.page, anyStale)
 	if err == nil {
 		file.dir.ConfirmPath(at)
 	}
@@ -192,7 +187,11 @@ func (r *resolver) fetchOnce(ctx context.Context, d *dirlog.Dir, name string, ma
 	if isFile || (!known && r.walker.isListingFiles(stateOf(d))) {
 		gen := d.Generation()
 		start := time.Now()
-		info, at, err := r.src.head(ctx, d.Prefix+name, maxAge)
+		stale := validAtOutage
+		if isFile && r.src.resultUsableInOutage(result{ref: ref{d, index}}) { // the response can only authorize
+			stale = anyStale
+		}
+		info, at, err := r.src.head(ctx, d.Prefix+name, maxAge, stale)
 		_, isDir := findDir(d, name)
 		switch {
 		case !isFile && (err != nil || isDir || info.Size == 0): // some tools mark a directory with an empty object
@@ -287,7 +286,7 @@ func (r *resolver) probe(
 		wg             sync.WaitGroup
 	)
 	head := func() {
-		resp.Head, headAt, resp.HeadErr = r.src.head(ctx, key, maxAge)
+		resp.Head, headAt, resp.HeadErr = r.src.head(ctx, key, maxAge, validAtOutage)
 		if resp.HeadErr == nil {
 			r.src.cancelIfDown(ctx, cancel)
 		}
@@ -335,6 +334,9 @@ func (r *resolver) record(
 	case err != nil:
 		return result{}, err
 	case !d.View(index, false).Deleted:
+		if gen == d.Generation() {
+			d.ConfirmPath(at)
+		}
 		v := d.View(index, true)
 		res := r.src.result(ref{d, index})
 		res.confirmed = tree.Entry{Kind: v.Kind, Size: v.Size, ETag: v.ETag}.SameVersion(e)

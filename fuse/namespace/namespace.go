@@ -4,8 +4,8 @@
 // directory keeps its ID for as long as it exists, unless [Namespace.Reclaim] finds
 // that the kernel has forgotten it. The package records entries in
 // a [dirlog.Store], revalidates them according to a [Consistency] policy, and
-// serves expired entries during origin outages. In [ModeAuto] and [ModeOpen], once it has shown a change,
-// it never answers with an earlier state of the bucket. It does not depend on FUSE.
+// renews those in use. Entries that were valid when an outage began stay usable. In [ModeAuto] and [ModeOpen], once it
+// has shown a change, it never answers with an earlier state of the bucket. It does not depend on FUSE.
 package namespace
 
 import (
@@ -32,7 +32,7 @@ const RootID = dirlog.RootID
 // ErrStale means that a node has been deleted or replaced, or is unknown. The caller should look up the name again.
 var ErrStale = fmt.Errorf("stale node: %w", objstore.ErrChanged)
 
-// Config configures a Namespace. Only Origin, Pinned, AuthTTL, Grants, Identity and the accounts may be nil.
+// Config configures a Namespace. Only Origin, Notices, Grants, the functions and the accounts may be nil.
 type Config struct {
 	Bucket      objstore.Bucket
 	Rules       tree.Rules
@@ -44,8 +44,12 @@ type Config struct {
 	Origin objstore.OriginState
 	// MaxStale is the maximum age of the expired entries that the mount may serve from Store during an outage.
 	MaxStale time.Duration
-	// Pinned reports whether a pin covers a key or prefix. During an outage, new jobs may use its expired entries.
+	// Pinned reports whether a pin covers a key or prefix. An outage lifts the age limits of its entries.
 	Pinned func(key string) bool
+	// Notices is used only in ModeAuto.
+	Notices Notices
+	// HasOpenFiles reports whether a program has a file open. The mount then counts as in use, and renews metadata.
+	HasOpenFiles func() bool
 	// OutageAuthTTL, if positive, replaces AuthTTL during an outage. The source in the Metadata field must be
 	// configured with the same limit.
 	OutageAuthTTL time.Duration
@@ -104,16 +108,19 @@ type Namespace struct {
 	lister   *lister
 	resolver *resolver
 	walker   *walker
+	renewer  *renewer
 	spot     *spotChecker
 }
 
 // New returns a Namespace. The caller must close it before closing cfg.Store.
 func New(cfg Config) *Namespace {
 	src := newSource(cfg)
-	l := newLister(src)
+	renewer := newRenewer(src)
+	l := newLister(src, renewer)
 	w := newWalker(src, l)
-	r := &resolver{src: src, lister: l, walker: w}
-	return &Namespace{src: src, lister: l, resolver: r, walker: w, spot: &spotChecker{src: src}}
+	renewer.walker = w
+	r := &resolver{src: src, lister: l, walker: w, renewer: renewer}
+	return &Namespace{src: src, lister: l, resolver: r, walker: w, renewer: renewer, spot: &spotChecker{src: src}}
 }
 
 // Close cancels background requests and waits for them.
@@ -134,8 +141,7 @@ func (r ref) view() dirlog.View { return r.dir.View(r.index, false) }
 // A result is the internal form of an Entry. Its dir is nil if the name does not exist.
 type result struct {
 	ref
-	ttl    time.Duration // negative if expired
-	maxAge time.Duration // of an existing record
+	ttl time.Duration // negative if expired
 	// confirmed is set if the response that led to this result describes this very version. A cached response
 	// may describe an earlier one.
 	confirmed bool
@@ -222,15 +228,24 @@ func (ns *Namespace) TryLookup(parent uint64, name string) (Entry, bool) {
 	if d == nil {
 		return Entry{}, false
 	}
-	r, ok := ns.resolver.cached(d, name)
-	if !ok || ns.src.hides(stateOf(d), r) {
+	r, ok := ns.tryResolve(d, name)
+	if !ok {
 		return Entry{}, false
 	}
 	if r.missing() {
 		ns.src.samples.noteMissing(d, name)
 	}
-	ns.walker.hit(r)
+	ns.renewer.hit(r)
 	return ns.entry(r), true
+}
+
+// tryResolve returns the result for name if a program may get it at once.
+func (ns *Namespace) tryResolve(d *dirlog.Dir, name string) (result, bool) {
+	if !ns.src.Notices.IsCurrent() {
+		return result{}, false
+	}
+	r, ok := ns.resolver.cached(d, name)
+	return r, ok && !ns.src.hides(stateOf(d), r)
 }
 
 // Lookup resolves name in a directory.
@@ -246,6 +261,10 @@ func (ns *Namespace) Lookup(ctx context.Context, parent uint64, name string) (En
 	}
 	ctx, cancel := ns.src.withTimeout(ctx)
 	defer cancel()
+	ns.src.Notices.Update(ctx)
+	if r, ok := ns.resolver.cached(d, name); ok {
+		ns.renewer.hit(r)
+	}
 	r, err := ns.lookup(ctx, d, name)
 	if err == nil {
 		err = ns.src.reveal(ctx, stateOf(d), r)
@@ -278,6 +297,34 @@ func (ns *Namespace) lookup(ctx context.Context, d *dirlog.Dir, name string) (re
 	return r, nil
 }
 
+// PassDir returns the entry of a known directory without verifying it, or false if it cannot. It is for a caller that
+// is opening a file below the directory, because the lookup of that file verifies its path too. If the caller opens the
+// directory itself after all, it must call [Namespace.CheckDir].
+func (ns *Namespace) PassDir(parent uint64, name string) (Entry, bool) {
+	d := ns.src.Store.Known(parent)
+	if d == nil || !ns.src.lookupNeedsList() {
+		return Entry{}, false
+	}
+	dir, ok := findDir(d, name)
+	if !ok || d.Verified(dir.index).IsZero() || ns.src.hides(stateOf(d), result{ref: dir}) {
+		return Entry{}, false
+	}
+	return ns.entry(result{ref: dir}), true
+}
+
+// CheckDir returns [ErrStale] if a directory has ceased to exist, and otherwise the errors of [Namespace.Lookup].
+func (ns *Namespace) CheckDir(ctx context.Context, id uint64) error {
+	d, index := ns.src.Store.Owner(id)
+	if d == nil || !ns.src.lookupNeedsList() {
+		return nil
+	}
+	e, err := ns.Lookup(ctx, d.ID, string(d.View(index, false).Name))
+	if err == nil && e.ID != id {
+		return ErrStale
+	}
+	return err
+}
+
 // A Cursor holds the state that WaitDir and ReadDir keep while a program reads through a directory. The position is
 // passed separately. The zero value can be used at any position. A Cursor is safe for concurrent use.
 type Cursor struct {
@@ -293,23 +340,21 @@ func (ns *Namespace) readerOf(c *Cursor, id uint64, restart bool) (reader, error
 	d := stateOf(log)
 	if restart || c.notBefore.Load() == nil {
 		notBefore := ns.src.changes.current().at
-		if listed := d.listedAt(); restart && !listed.IsZero() && ns.src.listingExpired(log, listed) {
-			notBefore = later(notBefore, listed.Add(1))
+		if restart {
+			notBefore = later(notBefore, ns.src.listingFloor(d))
 		}
 		c.notBefore.Store(&notBefore)
 	}
 	return reader{d, *c.notBefore.Load()}, nil
 }
 
-// listingExpired reports whether the listing of d, made at the given time, is too old for a new pass.
-func (s *source) listingExpired(d *dirlog.Dir, listed time.Time) bool {
-	return remaining(listed, s.maxAge.entry) < 0 || (s.beforeJob(listed) && !s.holdsLargeDataset(d))
-}
-
 // WaitDir blocks until ReadDir can return the entry at pos or the end of the
 // directory. At position 0 it begins a new pass, and revalidates an expired listing. It returns [ErrStale] for an
 // unknown or deleted node, and otherwise the error of the listing or of ctx.
 func (ns *Namespace) WaitDir(ctx context.Context, c *Cursor, id uint64, pos uint32) error {
+	if pos == 0 {
+		ns.src.Notices.Update(ctx)
+	}
 	r, err := ns.readerOf(c, id, pos == 0)
 	if err != nil {
 		return err
@@ -384,19 +429,16 @@ func (ns *Namespace) Object(id uint64) (chunk.Object, error) {
 // minAge ago, or if the origin is down.
 func (ns *Namespace) MayBeGone(id uint64, minAge time.Duration) bool {
 	r, err := ns.ref(id)
-	immutable := ns.src.maxAge.file == Forever || ns.src.Snapshot || ns.src.Bucket.Traits().Commits
-	if err != nil || ns.src.maxAge.file == 0 || immutable {
+	if err != nil || ns.src.maxAge.file == 0 || !ns.src.expires() {
 		return false
 	}
 	if remaining(r.dir.Verified(r.index), minAge) > 0 {
 		return false
 	}
-	// The TTL of a bulk file is longer than the time for which the cache keeps an overwritten version.
-	outlastsData := remaining(r.dir.Verified(r.index), ns.src.maxAge.file) < 0
 	d := stateOf(r.dir)
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return (outlastsData || !d.fetched.has(r.index)) && !ns.src.originDown()
+	return !d.fetched.has(r.index) && !ns.src.originDown()
 }
 
 // SetFetched records that this node has fetched data of a file, as a hint for [Namespace.MayBeGone].
@@ -414,19 +456,10 @@ func (ns *Namespace) SetFetched(id uint64) {
 	d.fetched.set(r.index)
 }
 
-// Freshness describes the exceptions to a mount's normal metadata TTL. There are two: the small files of a large
-// dataset can have a longer TTL, and a change in the bucket makes older metadata expire early.
-type Freshness struct {
-	BulkFiles int64         // number of known small files with a longer TTL
-	BulkTTL   time.Duration // the longest of their TTLs
-	Changing  string        // path of the latest change if the bucket keeps changing; otherwise empty
-}
-
-// Freshness returns the mount's current exceptions to its TTL. It does not block.
-func (ns *Namespace) Freshness() Freshness {
-	census := ns.src.bulk.census.Load()
-	changing := strings.TrimPrefix(ns.src.changes.changingKey(), ns.src.rootPrefix)
-	return Freshness{BulkFiles: census.files, BulkTTL: census.longest, Changing: changing}
+// Changing returns the path of the latest change if programs keep seeing changes, each of which expires the mount's
+// metadata. Otherwise it returns "". It does not block.
+func (ns *Namespace) Changing() string {
+	return strings.TrimPrefix(ns.src.changes.changingKey(), ns.src.rootPrefix)
 }
 
 // An Effort limits the origin requests that Resolve makes for unknown names.
@@ -440,7 +473,8 @@ const (
 )
 
 // Resolve returns the object at a clean path relative to the root, or
-// [objstore.ErrNotExist] if the path does not name a file.
+// [objstore.ErrNotExist] if the path does not name a file. With [QueryAlways], it also asks the origin for any
+// permission that an open will need, so that the open finds the response cached.
 func (ns *Namespace) Resolve(ctx context.Context, path string, effort Effort) (chunk.Object, error) {
 	ctx, cancel := ns.src.withTimeout(ctx)
 	defer cancel()
@@ -466,6 +500,9 @@ func (ns *Namespace) Resolve(ctx context.Context, path string, effort Effort) (c
 	if node.Kind != tree.File {
 		return chunk.Object{}, objstore.ErrNotExist
 	}
+	if effort == QueryAlways {
+		ns.authorizeAhead(ctx, node.ID)
+	}
 	return ns.Object(node.ID)
 }
 
@@ -473,7 +510,7 @@ func (ns *Namespace) Resolve(ctx context.Context, path string, effort Effort) (c
 // unchanged keep their IDs. If the log of a directory cannot be updated, Invalidate continues with the other
 // directories and returns the joined errors.
 func (ns *Namespace) Invalidate(prefix string) error {
-	ns.lister.invalidations.Add(1)
+	ns.src.invalidations.Add(1)
 	var errs []error
 	for _, d := range ns.src.Store.AllDirs() {
 		if match, ok := namePrefix(d, prefix); ok {

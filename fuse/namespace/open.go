@@ -38,6 +38,7 @@ func (ns *Namespace) CheckOpen(ctx context.Context, id uint64, fetch func(contex
 	}
 	ctx, cancel := ns.src.withTimeout(ctx)
 	defer cancel()
+	ns.src.Notices.Update(ctx)
 	name := string(file.view().Name)
 	var current result
 	if ns.src.authTTL() == 0 || ns.isGranted(ctx, file, fetch) {
@@ -57,6 +58,7 @@ func (ns *Namespace) CheckOpen(ctx context.Context, id uint64, fetch func(contex
 		return ErrStale
 	}
 	ns.spot.opened(file)
+	ns.renewer.opened(file)
 	return ns.src.revealBatch(ctx, stateOf(file.dir), file.index)
 }
 
@@ -79,12 +81,22 @@ func (ns *Namespace) TryOpen(id uint64) bool {
 	if err != nil || ns.src.authTTL() > 0 {
 		return false
 	}
-	e, ok := ns.TryLookup(file.dir.ID, string(file.view().Name))
-	if !ok || e.ID != id || inBatch(file) {
+	current, ok := ns.tryResolve(file.dir, string(file.view().Name))
+	if !ok || current.ref != file || inBatch(file) {
 		return false
 	}
-	ns.spot.opened(file)
+	ns.renewer.opened(file)
 	return true
+}
+
+// authorizeAhead sends the HEAD request that the open of a file will need, if any. The open reports its error.
+func (ns *Namespace) authorizeAhead(ctx context.Context, id uint64) {
+	file, err := ns.ref(id)
+	s := ns.src
+	if err != nil || s.authTTL() == 0 || s.maxAge.file == 0 || s.acceptsGrant(file) {
+		return
+	}
+	_, _, _ = s.head(ctx, s.object(file).Key, min(s.maxAge.file, s.authTTL()), anyStale)
 }
 
 // Authorize verifies that the mount may read a file. If Config.AuthTTL requires authorization, it calls
@@ -183,7 +195,7 @@ func (ns *Namespace) authorizeAtOrigin(ctx context.Context, file ref, name strin
 			s.outagePrefixes.passedWithin(identity, file.dir.Prefix, s.OutageAuthTTL) &&
 			s.Grants.Has(ctx, identity, s.object(file))
 	}
-	if !s.acceptsGrant(file) || !grantedInOutage(ctx) {
+	if !s.acceptsGrant(file) || !grantedInOutage(ctx) || !s.resultUsableInOutage(result{ref: file}) {
 		return head(ctx)
 	}
 	current, fresh, err := s.withFallback(ctx, grantedInOutage, head)

@@ -2,7 +2,6 @@ package namespace
 
 import (
 	"context"
-	"errors"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -20,18 +19,14 @@ const (
 	// firstCheckOpens is the number of opens before the first check. It exceeds the number of small files in a model,
 	// for which all nodes of a job share their HEAD requests.
 	firstCheckOpens = 10
-	// After pollOpens opens, bulk files are checked even if they are fewer than spotCheckFiles, because a program is
-	// polling them.
-	pollOpens = 10
 	// spotCheckRetry is the least time between two checks of a mount that needs one to use its grants.
 	spotCheckRetry = time.Second
 )
 
 // A spotChecker asks the origin about a random sample of the files that were opened without asking it.
 //
-// A check that passes shows that the mount's credentials still work, so that it may go on using its grants. A bulk
-// file that has changed suggests that the dataset was rewritten, so all bulk entries expire. Opens start the
-// checks, so an idle mount sends no request.
+// A check that passes shows that the mount's credentials still work, so that it may go on using its grants. Opens
+// start the checks, so an idle mount sends no request.
 type spotChecker struct {
 	src *source
 
@@ -73,8 +68,7 @@ func (c *spotChecker) interval() time.Duration {
 
 // opened adds a file to the sample, and starts a check if one is due. It does not block.
 func (c *spotChecker) opened(file ref) {
-	isOldBulk := time.Since(file.dir.Verified(file.index)) > DefaultTTL/2 && c.src.isBulk(file)
-	if !c.src.acceptsGrant(file) && !isOldBulk {
+	if !c.src.acceptsGrant(file) {
 		return
 	}
 	c.mu.Lock()
@@ -87,11 +81,10 @@ func (c *spotChecker) opened(file ref) {
 	case slot < spotCheckFiles:
 		c.sample[slot] = file
 	}
-	if c.started.IsZero() && c.opens < firstCheckOpens && !isOldBulk {
+	if c.started.IsZero() && c.opens < firstCheckOpens {
 		return
 	}
-	hasSample := len(c.sample) == spotCheckFiles || (isOldBulk && c.opens >= pollOpens)
-	if c.running || !hasSample || time.Since(c.started) < c.interval() || c.src.originDown() {
+	if c.running || len(c.sample) < spotCheckFiles || time.Since(c.started) < c.interval() || c.src.originDown() {
 		return
 	}
 	sample := c.sample
@@ -138,13 +131,9 @@ func (c *spotChecker) check(ctx context.Context, file ref) error {
 		return ErrStale
 	}
 	s.Stats.Heads.Add(1)
-	q := s.query(0, false)
+	q := s.query(0, time.Time{}, false)
 	q.Direct = true
-	info, _, err := s.Metadata.Head(ctx, q, obj.Key)
+	_, _, err := s.Metadata.Head(ctx, q, obj.Key)
 	s.reportDenial(ctx, file, err)
-	changed := errors.Is(err, objstore.ErrNotExist) || (err == nil && s.Bucket.Object(info) != obj)
-	if changed && s.isBulk(file) {
-		s.bulk.expire()
-	}
 	return err
 }

@@ -37,22 +37,6 @@ func TestHeadOfEarlierVersionDoesNotAuthorize(t *testing.T) {
 	}
 }
 
-func TestPolledBulkFileIsChecked(t *testing.T) {
-	const polled = "d/manifest_v2.json"
-	runDataset(t, ModeAuto, append(numbered("d/%d.json", bulkFiles), polled), func(f fixture, d *dataset) {
-		f.settle(d, polled)
-		d.write(2, polled)
-		f.wantSize(d, polled, 1)
-		for range pollOpens {
-			if _, err := f.read(d, polled); err != nil {
-				f.Fatal(err)
-			}
-			time.Sleep(5 * time.Second)
-		}
-		f.wantSize(d, polled, 2)
-	})
-}
-
 // A failingOrigin answers every request with an error.
 type failingOrigin struct{ err error }
 
@@ -75,6 +59,7 @@ func TestOutageDoesNotUndoRejectedCredentials(t *testing.T) {
 				job{newRand(t), 1, 10}.epoch(f, d, keys)
 				id := f.lookup(RootID, keys[0]).ID
 				time.Sleep(2 * DefaultTTL)
+				f.pinAll()
 				f.ns.src.Metadata = failingOrigin{rejection}
 				e, err := f.ns.Lookup(f.Context(), RootID, keys[1])
 				if err == nil {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/base/budget"
+	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/objstore"
 )
 
@@ -29,16 +30,40 @@ func IsTransient(err error) bool {
 
 func (s *source) originDown() bool { return objstore.IsDown(s.Origin) }
 
-// usableInOutage reports whether metadata that was verified at the given time may be served while the
-// origin is down.
-func (s *source) usableInOutage(verified time.Time) bool {
-	return s.maxAge.serveStale && remaining(verified, s.MaxStale) >= 0
+// wasValidAtOutage reports whether metadata that was verified at the given time is valid on a clock that stands still
+// during outages, or is pinned. It describes a name in the directory dir, or the listing of dir if name is empty.
+func (s *source) wasValidAtOutage(verified time.Time, dir, name string) bool {
+	if !s.expires() {
+		return true
+	}
+	changed := s.Notices.Changed(dir, name)
+	wasChanged := verified.Before(changed) && s.Origin.Uptime(changed) > 0 // a later change has probably failed
+	return (!wasChanged && s.Origin.Uptime(verified) <= s.maxAge.file) || s.Pinned(dir+name)
+}
+
+// usableInOutage reports whether the mount may serve what it has recorded about a name or listing while the origin is
+// down. See wasValidAtOutage for the arguments.
+func (s *source) usableInOutage(verified time.Time, dir, name string) bool {
+	return s.maxAge.serveStale && remaining(verified, s.MaxStale) >= 0 && s.wasValidAtOutage(verified, dir, name)
+}
+
+// listingUsableInOutage is like usableInOutage for a listing of d with the given time.
+func (s *source) listingUsableInOutage(d *directory, listed time.Time) bool {
+	return s.usableInOutage(listed, d.log.Prefix, "")
 }
 
 // resultUsableInOutage is like usableInOutage for an expired result. A name that was missing may have
 // been created since, so that result is never used.
 func (s *source) resultUsableInOutage(r result) bool {
-	return !r.missing() && s.usableInOutage(r.dir.VerifiedNoEarlierThan(r.index))
+	if r.missing() {
+		return false
+	}
+	verified := r.dir.VerifiedNoEarlierThan(r.index)
+	v := r.view()
+	if v.Kind == tree.Dir { // it stays visible until the origin confirms its deletion
+		return s.maxAge.serveStale && remaining(verified, s.MaxStale) >= 0
+	}
+	return s.usableInOutage(verified, r.dir.Prefix, string(v.Name))
 }
 
 // withFallback returns the result of revalidate, or false if the origin is down and usable then

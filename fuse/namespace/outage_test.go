@@ -9,6 +9,14 @@ import (
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
 
+// beginOutage makes the origin hang, and lets the node notice that.
+func (f fixture) beginOutage() {
+	f.origin.set(down)
+	f.origin.state.AwaitOutage(f.Context())
+}
+
+func (f fixture) pinAll() { f.ns.src.Pinned = func(string) bool { return true } }
+
 func TestOutageServesExpiredEntries(t *testing.T) {
 	run(t, ModeTTL, []string{"d/f", "d/g", "e/f", "e/sub/x"}, func(f fixture) {
 		d, e := f.lookup(RootID, "d").ID, f.lookup(RootID, "e").ID
@@ -16,12 +24,12 @@ func TestOutageServesExpiredEntries(t *testing.T) {
 		file := f.lookup(d, "f").ID
 		f.wantExists(e, "f", true)
 		f.wantExists(e, "none", false)
-		time.Sleep(3 * testTTL)
-		f.origin.set(down)
+		time.Sleep(testTTL / 2)
+		f.beginOutage()
 		f.origin.Delete("d/g")
 		f.origin.Put("d/new", nil)
+		time.Sleep(3 * testTTL)
 
-		f.takes(detectionTime, func() { f.lookup(d, "f") })
 		for range 3 {
 			f.takes(0, func() {
 				if got := f.lookup(d, "f"); got.ID != file || got.TTL > time.Second {
@@ -58,7 +66,7 @@ func TestOutageDoesNotServeInvalidatedEntries(t *testing.T) {
 		d, e := f.lookup(RootID, "d").ID, f.lookup(RootID, "e").ID
 		f.wantList(d, "f")
 		f.lookup(e, "f")
-		f.origin.set(down)
+		f.beginOutage()
 		if err := f.ns.Invalidate("d/"); err != nil {
 			f.Fatal(err)
 		}
@@ -77,6 +85,7 @@ func TestOutageReleasesAllWaiters(t *testing.T) {
 		f.wantList(RootID, names...)
 		file := f.lookup(RootID, "000").ID
 		time.Sleep(3 * testTTL)
+		f.pinAll()
 		f.origin.set(down)
 		f.takes(detectionTime, func() {
 			var wg sync.WaitGroup
@@ -121,6 +130,7 @@ func TestOpenModeFailsDuringOutage(t *testing.T) {
 func TestStaleResponsesLastOnlyForTheOutage(t *testing.T) {
 	for _, mode := range []Mode{ModeTTL, ModeImmutable} {
 		run(t, mode, []string{"d/f", "d/new"}, func(f fixture) {
+			f.pinAll()
 			pinned := objstoretest.NewMem()
 			pinned.Put("d/f", []byte("old"))
 			f.origin.set(faults{latency: down.latency, stale: pinned})
@@ -176,8 +186,8 @@ func TestSlowOriginIsNotAnOutage(t *testing.T) {
 func TestOutageServesNothingOlderThanMaxStale(t *testing.T) {
 	run(t, ModeTTL, []string{"f"}, func(f fixture) {
 		f.wantList(RootID, "f")
+		f.beginOutage()
 		time.Sleep(testMaxStale - time.Minute)
-		f.origin.set(down)
 		f.wantList(RootID, "f")
 		f.wantExists(RootID, "f", true)
 		if n := f.origin.state.StaleAnswers.Load(); n < 2 {
@@ -206,6 +216,7 @@ func TestFailureOfCredentialSourceIsAnOutage(t *testing.T) {
 	run(t, ModeTTL, []string{"f"}, func(f fixture) {
 		f.wantList(RootID, "f")
 		time.Sleep(2 * testTTL)
+		f.pinAll()
 		f.origin.set(faults{err: objstore.NoVerdict(objstore.ErrCredentials), down: true})
 		f.wantExists(RootID, "f", true)
 		f.wantList(RootID, "f")

@@ -10,7 +10,7 @@ const (
 	ModeTTL       Mode = iota // after Consistency.TTL
 	ModeOpen                  // on every lookup and open
 	ModeImmutable             // never, except that missing names expire after Consistency.TTL
-	ModeAuto                  // like ModeTTL, but later for the samples of a large dataset, and sooner after a change
+	ModeAuto                  // like ModeTTL, but also for a new job and after a change; see expiry.go
 )
 
 // Consistency bounds the age of the metadata that a mount serves.

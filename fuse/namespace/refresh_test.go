@@ -67,7 +67,7 @@ func TestSparseUseDoesNotListLargeDirectory(t *testing.T) {
 			time.Sleep(testTTL / 10)
 			f.wantOpen(f.lookup(RootID, "0001").ID, nil)
 		}
-		f.wantRequests(10, 0)
+		f.wantRequests(14, 0) // one for every three quarters of the TTL
 	})
 }
 

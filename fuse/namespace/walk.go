@@ -42,6 +42,7 @@ type walk struct {
 	scope
 	started  time.Time
 	maxAge   time.Duration // of the pages that other nodes have fetched
+	isFlat   bool          // only a recursive listing serves its purpose; see walker.renewed
 	permits  chan struct{} // one for each page that may be requested
 	idle     *time.Timer   // ends the walk
 	awaited  atomic.Bool   // programs wait for names, so speed matters more than full pages
@@ -124,16 +125,10 @@ func (w *walker) start(s scope, pages int, n need) {
 	if w.walks[s] != nil || len(w.walks) >= maxWalks {
 		return
 	}
-	// A walk starts when names have used at least half of their TTL. maxAge is short enough to reject the cached pages
-	// that those names came from, and long enough to accept the pages of another node's walk.
+	// maxAge leaves the names most of their TTL, and is long enough to accept the pages of another node's walk.
 	wk := &walk{
-		scope: s, started: time.Now(), maxAge: n.maxAge / 4,
+		scope: s, started: time.Now(), maxAge: w.src.maxAge.page / 2, isFlat: n.kind == needRenewal,
 		permits: make(chan struct{}, max(pages, maxUnusedPages)), progress: make(chan struct{}),
-	}
-	// Bulk files have used three quarters. With half of the TTL, one of any two nodes adopts the other's pages, and
-	// from then on they are due together.
-	if n.kind != needHead {
-		wk.maxAge = n.maxAge / 2
 	}
 	wk.awaited.Store(n.waits)
 	wk.unsorted.Store(w.src.Bucket.Name == "") // it would omit the empty directories of a file system
@@ -226,7 +221,7 @@ func (w *walker) listDir(ctx context.Context, wk *walk, d *directory) error {
 // The caller must have taken the permit for the first page.
 func (w *walker) listTree(ctx context.Context, wk *walk, d *directory) error {
 	reached, err := w.listFlat(ctx, wk, d)
-	if !errors.Is(err, errListEach) {
+	if !errors.Is(err, errListEach) || wk.isFlat {
 		return err
 	}
 	if !w.isCurrent(wk, d) {
@@ -286,7 +281,8 @@ var errListEach = errors.New("recursive listing abandoned")
 // listFlat fills the directories below d from one recursive listing. If it returns errListEach, the subdirectories
 // before the key reached are complete. The caller must have taken the permit for the first page.
 func (w *walker) listFlat(ctx context.Context, wk *walk, d *directory) (reached string, _ error) {
-	split := splitter{lister: w.lister, previous: pageStamp{time.Now(), w.lister.invalidations.Load()}}
+	split := splitter{lister: w.lister}
+	split.previous = pageStamp{at: time.Now(), invalidations: w.src.invalidations.Load()}
 	defer split.release()
 	if wk.unsorted.Load() || !split.push(d.log) {
 		wk.permits <- struct{}{} // unused
@@ -295,10 +291,11 @@ func (w *walker) listFlat(ctx context.Context, wk *walk, d *directory) (reached 
 	req := objstore.ListRequest{Prefix: d.log.Prefix}
 	for {
 		err := w.usePermit(wk, func() error {
-			invalidations := w.lister.invalidations.Load()
+			invalidations := w.src.invalidations.Load()
 			page, at, err := w.src.list(ctx, req, wk.maxAge, false)
+			stamp := pageStamp{at, invalidations, w.lister.renewer.newPage(req, page, at)}
 			req.Token = page.Next
-			if err == nil && !split.add(page, pageStamp{at, invalidations}) {
+			if err == nil && !split.add(page, stamp) {
 				wk.unsorted.Store(true)
 				return errListEach
 			}
@@ -308,7 +305,7 @@ func (w *walker) listFlat(ctx context.Context, wk *walk, d *directory) (reached 
 			return "", err
 		}
 		inSubdir := len(split.open) > 1
-		if inSubdir && split.closed < minDirsPerPage && wk.awaited.Load() {
+		if inSubdir && split.closed < minDirsPerPage && wk.awaited.Load() && !wk.isFlat {
 			return split.last, errListEach
 		}
 		// Each unknown subdirectory would cost its first reader a LIST request, long before this listing gets there.

@@ -3,6 +3,8 @@ package namespace
 import (
 	"context"
 	"time"
+
+	"github.com/shardwell/shardwell/fuse/dirlog"
 )
 
 // One LIST page describes 1,000 files for the price of twelve HEAD requests. The walker lists a directory, or a whole
@@ -66,23 +68,22 @@ func (s scope) pages() int {
 type needKind int
 
 const (
-	needHead     needKind = iota // a known name has expired, or will soon
-	needBulkHead                 // the same with a longer TTL, so these add up for longer
-	needProbe                    // a lookup takes a LIST request
-	needRead                     // a program reads a directory
+	needHead    needKind = iota // a name is unknown or has expired
+	needProbe                   // a lookup takes a LIST request
+	needRead                    // a program reads a directory
+	needRenewal                 // a page of a subdirectory is renewed
 	needKinds
 )
 
 // A need is one origin request that a listing would save.
 type need struct {
-	kind   needKind
-	maxAge time.Duration // the TTL of the name
-	waits  bool          // a program waits for the request, because its metadata has already expired
+	kind  needKind
+	waits bool // a program waits for the request, because its metadata has already expired
 }
 
 // price returns what the request pays for, in HEAD requests.
 func (n need) price() int {
-	return [needKinds]int{needHead: 1, needBulkHead: 1, needProbe: pagePrice, needRead: readPages * pagePrice}[n.kind]
+	return [needKinds]int{needHead: 1, needProbe: pagePrice, needRead: readPages * pagePrice}[n.kind]
 }
 
 // A demand counts the needs in a scope since its last listing. It is guarded by directory.mu.
@@ -104,9 +105,9 @@ func (s scope) demand() *demand {
 	return s.dir.demand[s.kind]
 }
 
-// lapse resets the count of needs of n's kind if they are too old for one listing to have served both them and n.
-// s.dir.mu must be held.
-func (s scope) lapse(n need, watermark time.Time) {
+// lapse resets the count of needs of n's kind if they are too old for one listing to have served both them and n. Such
+// a listing would have expired if it were older than notBefore. s.dir.mu must be held.
+func (s scope) lapse(n need, notBefore time.Time) {
 	d := s.demand()
 	now := time.Now()
 	since := d.since[n.kind]
@@ -115,35 +116,32 @@ func (s scope) lapse(n need, watermark time.Time) {
 		if s.kind == wholeTree && now.Sub(since) > maxGap { // a directory's names save probes even after they expire
 			d.counts[n.kind] = 0
 		}
-	} else if now.Sub(since) > n.maxAge || since.Before(watermark) {
+	} else if since.Before(notBefore) {
 		d.since[n.kind] = now
 		d.counts[n.kind] = 0
 		d.names = nil
 	}
 }
 
-func (s scope) count(n need, watermark time.Time) {
+func (s scope) count(n need, notBefore time.Time) {
 	s.dir.mu.Lock()
 	defer s.dir.mu.Unlock()
-	s.lapse(n, watermark)
+	s.lapse(n, notBefore)
 	s.demand().counts[n.kind]++
 }
 
-// duePages returns the pages that the needs of n's kind have paid for, or 0 if they do not justify a walk yet. nested
-// is set if n also counts for a larger scope.
-func (s scope) duePages(n need, nested bool) int {
+// duePages returns the pages that the needs of n's kind have paid for, or 0 if they do not justify a walk yet.
+func (s scope) duePages(n need) int {
 	s.dir.mu.Lock()
 	defer s.dir.mu.Unlock()
 	d := s.demand()
 	count := int(d.counts[n.kind])
-	if nested && !n.waits {
-		// In a shuffled epoch, a tree and its directories become due at about the same time. Let the tree go first, or
-		// many directories would be listed twice.
-		count /= 2
-	}
 	isDue := func() bool {
-		if n.kind == needProbe {
+		switch n.kind {
+		case needProbe:
 			return count >= minProbes+d.pages-1
+		case needRenewal:
+			return count > d.pages+d.pages/8+1
 		}
 		return count >= pagePrice*d.pages
 	}
@@ -166,24 +164,24 @@ func (s scope) duePages(n need, nested bool) int {
 	return d.pages
 }
 
-// hit records the use of a valid result. The names in use are thus listed again before they expire.
-func (w *walker) hit(r result) {
-	w.src.updateCensus()
-	n := w.headNeed(r)
-	margin := r.maxAge / 2
-	if n.kind == needBulkHead { // the TTL is many times as long as a listing takes
-		margin = r.maxAge / 4
+// renewed records that the mount has begun to renew a page of the directory log, which may be nil. The last page of a
+// directory is rarely full. Once a recursive listing of a tree above it would have clearly fewer pages than are renewed
+// there, the walker makes one, and its pages replace the others.
+func (w *walker) renewed(log *dirlog.Dir) {
+	if log == nil || !w.src.Bucket.IsObjectStore() {
+		return
 	}
-	if !r.missing() && r.ttl < margin && w.src.maxAge.file >= minListingTTL {
-		w.record(stateOf(r.dir), r, n)
+	n := need{kind: needRenewal}
+	for d := w.parent(stateOf(log)); d != nil; d = w.parent(d) {
+		s := scope{d, wholeTree}
+		d.mu.Lock()
+		s.demand().counts[n.kind]++
+		d.mu.Unlock()
+		if pages := s.duePages(n); pages > 0 {
+			w.start(s, pages, n)
+			return
+		}
 	}
-}
-
-func (w *walker) headNeed(r result) need {
-	if r.maxAge > w.src.maxAge.entry {
-		return need{kind: needBulkHead, maxAge: r.maxAge}
-	}
-	return need{kind: needHead, maxAge: w.src.maxAge.page}
 }
 
 // miss records that a name in d needs an origin request, which is a LIST request if isProbe is set. last is the name's
@@ -192,12 +190,10 @@ func (w *walker) miss(ctx context.Context, d *directory, last result, isProbe bo
 	if w.src.maxAge.file < minListingTTL {
 		return false
 	}
-	w.src.updateCensus()
-	n := w.headNeed(last)
+	n := need{kind: needHead, waits: true}
 	if isProbe && w.src.lookupNeedsList() {
-		n = need{kind: needProbe, maxAge: w.src.maxAge.page}
+		n.kind = needProbe
 	}
-	n.waits = true
 	w.record(d, last, n)
 	for {
 		wk, progress := w.activeWalk(d)
@@ -222,7 +218,7 @@ func (w *walker) miss(ctx context.Context, d *directory, last result, isProbe bo
 func (w *walker) read(d *directory) {
 	if w.src.maxAge.entry >= minListingTTL {
 		expired := w.src.validFor(d.listedAt(), w.src.maxAge.entry) < 0
-		w.record(d, result{}, need{kind: needRead, maxAge: w.src.maxAge.page, waits: expired})
+		w.record(d, result{}, need{kind: needRead, waits: expired})
 	}
 }
 
@@ -230,8 +226,9 @@ func (w *walker) read(d *directory) {
 // r is the name's record, if it has one.
 func (w *walker) record(d *directory, r result, n need) {
 	mark := w.src.changes.current()
+	notBefore := later(later(mark.lastWrite, *w.src.began.Load()), time.Now().Add(-w.src.maxAge.page))
 	wouldExpireUnused := n.kind < needProbe && mark.mayRiseSoon()
-	if wouldExpireUnused || !d.isNewNeed(r, n, mark.lastWrite) {
+	if wouldExpireUnused || !d.isNewNeed(r, n, notBefore) {
 		return
 	}
 	var scopes []scope
@@ -245,19 +242,19 @@ func (w *walker) record(d *directory, r result, n need) {
 		if parent.moveTo(child) {
 			scopes = append(scopes, above)
 		} else if n.kind == needProbe {
-			above.count(n, mark.lastWrite) // a reader in sorted order moves too rarely to start a walk by that alone
+			above.count(n, notBefore) // a reader in sorted order moves too rarely to start a walk by that alone
 		}
 		child = parent
 	}
 	active, _ := w.activeWalk(d)
 	var due scope
 	var duePages int
-	for i, s := range scopes {
+	for _, s := range scopes {
 		if w.pay(s, n) || active != nil || (n.kind == needRead && !n.waits) {
 			continue
 		}
-		s.count(n, mark.lastWrite)
-		if pages := s.duePages(n, i < len(scopes)-1); pages > 0 {
+		s.count(n, notBefore)
+		if pages := s.duePages(n); pages > 0 {
 			due, duePages = s, pages
 		}
 	}
@@ -271,14 +268,14 @@ func (w *walker) record(d *directory, r result, n need) {
 
 // isNewNeed reports whether n would cost an additional request. Repeated uses of one record count once, because one
 // HEAD request verifies it.
-func (d *directory) isNewNeed(r result, n need, watermark time.Time) bool {
+func (d *directory) isNewNeed(r result, n need, notBefore time.Time) bool {
 	if r.missing() || n.kind >= needProbe {
 		return true
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	s := scope{d, oneDir}
-	s.lapse(n, watermark)
+	s.lapse(n, notBefore)
 	names := &s.demand().names
 	isNew := !names.has(r.index)
 	names.set(r.index)

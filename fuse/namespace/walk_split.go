@@ -23,7 +23,8 @@ type splitter struct {
 // A pageStamp says how recent a page is.
 type pageStamp struct {
 	at            time.Time
-	invalidations int64 // lister.invalidations before the request
+	invalidations int64    // source.invalidations before the request
+	renewal       *renewal // may be nil
 }
 
 // A partialDir is a directory that the listing has entered.
@@ -34,16 +35,6 @@ type partialDir struct {
 	lastPrefix string
 }
 
-// generation returns the generation in which to record the entries of a page in d. After an invalidation it is an
-// outdated one, so that the entries count as unverified while the listing goes on.
-func (s *splitter) generation(d *dirlog.Dir, page pageStamp) dirlog.Generation {
-	gen := d.Generation()
-	if s.lister.invalidations.Load() != page.invalidations {
-		gen--
-	}
-	return gen
-}
-
 // push opens a directory. It returns false if the tenant is short of memory.
 func (s *splitter) push(log *dirlog.Dir) bool {
 	src := s.lister.src
@@ -51,7 +42,7 @@ func (s *splitter) push(log *dirlog.Dir) bool {
 		return false
 	}
 	l := newListing(log, src.Rules)
-	l.gen = s.generation(log, s.previous)
+	l.gen = src.generation(log, s.previous)
 	l.oldest = s.previous.at
 	s.open = append(s.open, partialDir{dir: stateOf(log), listing: l})
 	return true
@@ -64,14 +55,14 @@ func (s *splitter) flush(p *partialDir, next string) bool {
 	p.page = objstore.Page{}
 	p.dir.mu.Lock()
 	defer p.dir.mu.Unlock()
-	gen := s.generation(p.dir.log, s.current)
+	gen := s.lister.src.generation(p.dir.log, s.current)
 	if gen != p.dir.log.Generation() {
 		p.listing.gen = gen
 	}
 	if next == "" {
 		p.dir.demand[wholeTree] = nil
 	}
-	return s.lister.record(p.dir, p.listing, page, s.current.at, gen) == nil
+	return s.lister.record(p.dir, p.listing, stampedPage{page, s.current.at, gen, s.current.renewal}) == nil
 }
 
 // pop completes the innermost open directory.
@@ -148,7 +139,7 @@ func (s *splitter) insert(o objstore.Info) bool {
 			return true
 		}
 		entry := tree.Entry{Name: name, Kind: tree.Dir}
-		index, err := src.putLocking(top.dir, entry, s.current.at, s.generation(log, s.current))
+		index, err := src.putLocking(top.dir, entry, s.current.at, src.generation(log, s.current))
 		if err != nil {
 			return false
 		}
@@ -156,7 +147,7 @@ func (s *splitter) insert(o objstore.Info) bool {
 		if err != nil || !s.push(sub) {
 			return false
 		}
-		if s.generation(sub, s.previous) == sub.Generation() {
+		if src.generation(sub, s.previous) == sub.Generation() {
 			first := objstore.Page{Objects: []objstore.Info{o}}
 			src.observeTime(stateOf(sub), first, earlier(s.previous.at, s.current.at))
 		}

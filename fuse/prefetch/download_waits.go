@@ -84,6 +84,14 @@ func (r *Reader) count(w wait, c chunk.Conditions) {
 	}
 }
 
+// WaitedForOpen records that the open of a file has waited for the origin's metadata or permission. If the file is small
+// and in a plan, the plan then runs two more files ahead.
+func (g *Group) WaitedForOpen(key string, size int64) {
+	if size <= streamBytes && g.OnWait != nil && g.Planned != nil && g.Planned(key) {
+		g.OnWait(key, costOf(size), 2*costOf(size))
+	}
+}
+
 // An objectHistory describes the waits for one object through all descriptors.
 type objectHistory struct {
 	download

@@ -169,6 +169,16 @@ func IsUnlinking(thread uint32) bool {
 	return ok && (number == unix.SYS_UNLINKAT || slices.Contains(unlinkCalls[runtime.GOARCH], number))
 }
 
+// IsOpeningFile reports whether a thread is known to be waiting in openat, without O_DIRECTORY or O_PATH.
+func IsOpeningFile(thread uint32) bool {
+	fields := systemCallFields(thread)
+	if len(fields) < 4 || fields[0] != strconv.Itoa(unix.SYS_OPENAT) {
+		return false
+	}
+	flags, err := strconv.ParseUint(fields[3], 0, 64)
+	return err == nil && flags&(unix.O_DIRECTORY|unix.O_PATH) == 0
+}
+
 // IsStatting reports whether a thread is known to be waiting in a call that only reads the attributes of a path.
 func IsStatting(thread uint32) bool {
 	number, ok := systemCall(thread)

@@ -154,7 +154,7 @@ func (d directories) Rmdir(_ <-chan struct{}, h *gofuse.InHeader, name string) g
 		err = from(ctx, h.NodeId, func(w objstore.Namespace) error {
 			return w.RemoveDir(removal, key+"/")
 		})
-		d.announceRemovedDir()
+		d.announceRemovedDir(key)
 		if n := d.nodes.find(key); err == nil && n != nil {
 			d.nodes.update(n, unlink)
 		}

@@ -78,6 +78,8 @@ func (r renamer) Rename(_ <-chan struct{}, in *gofuse.RenameIn, oldName, newName
 			r.announce(from)
 			if in.NodeId != in.Newdir {
 				r.announce(to)
+			} else {
+				r.tellReaders(to)
 			}
 		}
 	}

@@ -154,7 +154,7 @@ func (r renamer) finishRename(dir *node, to string, moves []objstore.Moved, move
 	if moveErr != nil && r.ctx.Err() != nil {
 		return moveErr // the next daemon resumes
 	}
-	r.announceRemovedDir()
+	r.announceRemovedDir(r.nodes.state(dir).key, to)
 	if moveErr != nil {
 		r.nodes.update(dir, endRename)
 		return moveErr

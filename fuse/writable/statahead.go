@@ -301,6 +301,7 @@ func (r resolver) queryAhead(key string, kind tree.Kind, now epoch) entry {
 // announce ends the use of earlier responses about the directory of key on all mounts. Call it after each attempt to
 // change an entry.
 func (c *core) announce(key string) {
+	c.tellReaders(key)
 	if c.cfg.Bucket.IsObjectStore() {
 		dir, _ := path.Split(key)
 		c.scans.end(dir)
@@ -308,8 +309,19 @@ func (c *core) announce(key string) {
 	}
 }
 
-// announceRemovedDir is like announce, for the removal or rename of a directory.
-func (c *core) announceRemovedDir() {
+// announceRemovedDir is like announce, for the removal or rename of a directory. It takes the keys of the directory
+// before and after.
+func (c *core) announceRemovedDir(keys ...string) {
+	for _, key := range keys {
+		c.tellReaders(key + "/")
+	}
 	c.scans.endAll()
 	c.cfg.Cluster.Advance(c.ctx)
+}
+
+// tellReaders calls Config.Changed.
+func (c *core) tellReaders(key string) {
+	if c.cfg.Changed != nil {
+		c.cfg.Changed(key)
+	}
 }

@@ -112,7 +112,10 @@ type Config struct {
 	Metadata objstore.Metadata
 	Backend  Backend
 	Cluster  Cluster
-	Open     func(name string, source objstore.Info) (Reader, error)
+	// Changed tells read-only mounts that a key may have changed, or all below a key that ends in a slash. It may be
+	// nil, and must not block.
+	Changed func(key string)
+	Open    func(name string, source objstore.Info) (Reader, error)
 
 	// LazyAppends matches the files whose close may return before appended data is stored. A timer stores it later.
 	LazyAppends pattern.List

@@ -82,8 +82,6 @@ func TestEveryPrintedDefaultCanBeReplaced(t *testing.T) {
 }
 
 func TestUnsafeDefaultIsNeverKeptSilently(t *testing.T) {
-	later := Default()
-	later.StrictAuth = true
 	confirmed := regexp.MustCompile(`strictAuth: .*`).
 		ReplaceAllString(readEarlier(t, "defaults.yaml"), "strictAuth: false # --strict-auth")
 	for text, want := range map[string]struct{ strict, warns bool }{
@@ -94,7 +92,7 @@ func TestUnsafeDefaultIsNeverKeptSilently(t *testing.T) {
 		"strictAuth: false # SHARDWELL_STRICT_AUTH": {},
 		confirmed: {},
 	} {
-		r := loadOver(t, later, text)
+		r := loadOver(t, Default(), text)
 		warns := slices.ContainsFunc(r.Warnings, func(w *Error) bool { return strings.Contains(w.What, "strictAuth") })
 		if r.StrictAuth != want.strict || warns != want.warns {
 			t.Errorf("%.50q: strict: %t, warnings: %v; want %+v", text, r.StrictAuth, r.Warnings, want)

@@ -349,14 +349,14 @@ func TestFrozenMemberAppliesRefreshLater(t *testing.T) {
 		var calls [3]atomic.Int64
 		var v *dataset.Invalidator
 		for i, n := range c.Nodes {
-			v = dataset.NewInvalidator(n.Endpoint, n.Overlay, c.Members, func(context.Context, objstore.Bucket, string) (int, error) {
+			v = dataset.NewInvalidator(n.Endpoint, n.Overlay, c.Members, func(context.Context, objstore.Refresh) (int, error) {
 				return int(calls[i].Add(1)), nil
 			}, slog.New(slog.DiscardHandler))
 			n.Go(v.Run)
 		}
 		c.Nodes[0].Frozen.Store(true)
 		start := time.Now()
-		count, deferred, err := v.InvalidatePeers(t.Context(), objstore.Bucket{Name: "b"}, "p/")
+		count, deferred, err := v.InvalidatePeers(t.Context(), objstore.Refresh{Bucket: objstore.Bucket{Name: "b"}, Prefix: "p/"})
 		if count != 1 || len(deferred) != 1 || err != nil || time.Since(start) > 2*time.Second {
 			t.Errorf("InvalidatePeers = %d, %q, %v after %v", count, deferred, err, time.Since(start))
 		}

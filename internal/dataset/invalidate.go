@@ -28,8 +28,8 @@ const (
 // A deferredEntry lists the members that missed the latest invalidation of a prefix.
 type deferredEntry = replicated.Entry[evict.Dataset, []string]
 
-// An InvalidateFunc drops cached metadata under a prefix and returns the number of entries dropped.
-type InvalidateFunc func(ctx context.Context, b objstore.Bucket, prefix string) (int, error)
+// An InvalidateFunc drops cached metadata and returns the number of entries dropped.
+type InvalidateFunc func(context.Context, objstore.Refresh) (int, error)
 
 // An Invalidator drops cached metadata on the other members. The caller must start Run.
 type Invalidator struct {
@@ -68,17 +68,19 @@ func (s metadataServer) Invalidate(
 	ctx context.Context, req *datasetpb.InvalidateRequest,
 ) (*datasetpb.InvalidateResponse, error) {
 	ds := evictpb.DecodeDataset(req.GetDataset())
-	dropped, err := s.invalidate(ctx, objstore.Bucket{Origin: ds.Origin, Name: ds.Bucket}, ds.Prefix)
+	bucket := objstore.Bucket{Origin: ds.Origin, Name: ds.Bucket}
+	dropped, err := s.invalidate(ctx, objstore.Refresh{Bucket: bucket, Prefix: ds.Prefix, SparesNode: req.GetSparesNode()})
 	return &datasetpb.InvalidateResponse{DroppedEntries: int64(dropped)}, err
 }
 
-// InvalidatePeers drops the metadata under prefix on all other members. It returns the number of entries dropped and
-// the names of the members that did not confirm. Those members apply the invalidation if they reconnect within an hour.
-// InvalidatePeers fails if ctx is done or too many invalidations are already deferred. Some members may have applied
-// the invalidation even then.
+// InvalidatePeers drops the metadata that r selects on all other members. It returns the number of entries dropped and
+// the names of the members that did not confirm. If those reconnect within an hour, they drop all metadata under the
+// prefix. InvalidatePeers fails if ctx is done or too many invalidations are already deferred. Some members may have
+// applied the invalidation even then.
 func (v *Invalidator) InvalidatePeers(
-	ctx context.Context, b objstore.Bucket, prefix string,
+	ctx context.Context, r objstore.Refresh,
 ) (total int, deferred []string, err error) {
+	b, prefix := r.Bucket, r.Prefix
 	var others, missed []string
 	members := v.members()
 	for _, m := range members {
@@ -87,7 +89,7 @@ func (v *Invalidator) InvalidatePeers(
 		}
 	}
 	ds := evict.Dataset{Origin: b.Origin, Bucket: b.Name, Prefix: prefix}
-	req := &datasetpb.InvalidateRequest{Dataset: evictpb.EncodeDataset(ds)}
+	req := &datasetpb.InvalidateRequest{Dataset: evictpb.EncodeDataset(ds), SparesNode: r.SparesNode}
 	responses, failures := rpc.GatherAll[datasetpb.InvalidateResponse](ctx, v.endpoint, others,
 		datasetpb.Metadata_Invalidate_FullMethodName, req, rpc.Timeout(invalidateTimeout))
 	for _, m := range members {
@@ -132,7 +134,7 @@ func (v *Invalidator) Run(ctx context.Context) {
 			current[e.Key] = e.Version
 			if e.Live(time.Now()) && applied[e.Key] != e.Version && slices.Contains(e.Value, v.endpoint.Self()) {
 				bucket := objstore.Bucket{Origin: e.Key.Origin, Name: e.Key.Bucket}
-				if _, err := v.local(ctx, bucket, e.Key.Prefix); err != nil {
+				if _, err := v.local(ctx, objstore.Refresh{Bucket: bucket, Prefix: e.Key.Prefix}); err != nil {
 					v.log.Warn("deferred refresh failed", "bucket", bucket.Name, "prefix", e.Key.Prefix, "error", err)
 				}
 			}

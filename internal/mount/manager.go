@@ -333,15 +333,15 @@ func (mgr *Manager) cleanUp(m *Mount) (err error) {
 	return err
 }
 
-// Invalidate discards the cached metadata for keys under prefix in every mount of bucket b. Buckets are compared with
+// Invalidate discards the cached metadata that r selects in every mount. Buckets are compared with
 // [objstore.Bucket.SameName]. If a mount fails, Invalidate continues with the others and joins the errors.
-func (mgr *Manager) Invalidate(ctx context.Context, b objstore.Bucket, prefix string) error {
+func (mgr *Manager) Invalidate(ctx context.Context, r objstore.Refresh) error {
 	var errs []error
 	for _, m := range mgr.All() {
-		if !m.Bucket.SameName(b) {
+		if !m.Bucket.SameName(r.Bucket) || (r.SparesNode && m.Principal.IsNode()) {
 			continue
 		}
-		if err := m.Session.Invalidate(ctx, prefix); err != nil {
+		if err := m.Session.Invalidate(ctx, r.Prefix); err != nil {
 			errs = append(errs, fmt.Errorf("mount %s: %w", m.Dir, err))
 		}
 	}
@@ -365,7 +365,7 @@ func (mgr *Manager) LongestTTL(immutableTTL time.Duration) (ttl time.Duration) {
 	for _, m := range mgr.All() {
 		switch c := m.Options.Consistency; c.Mode {
 		case config.ConsistencyTTL, config.ConsistencyAuto:
-			_, open := c.MaxAge() // auto keeps some entries longer, but opening one detects that its version is gone
+			_, open := c.MaxAge()
 			ttl = max(ttl, open)
 		case config.ConsistencyImmutable:
 			ttl = max(ttl, immutableTTL)

@@ -167,11 +167,8 @@ func (n *Node) mountStatus(m *mount.Mount) string {
 	if !ok {
 		return ""
 	}
-	freshness := m.Session.Freshness()
-	st.BulkFiles = freshness.BulkFiles
-	st.BulkTtlSeconds = freshness.BulkTTL.Seconds()
 	if m.Options.Consistency.Mode != config.ConsistencyOpen { // which is meant for files that change
-		st.ChangingFile = strings.ToValidUTF8(freshness.Changing, "?")
+		st.ChangingFile = strings.ToValidUTF8(m.Session.Changing(), "?")
 	}
 	for _, d := range n.admin.DiskReports() { // not in conditionsOf, because it can wait for a disk
 		if d.ShrunkFromBytes > 0 {

@@ -173,6 +173,7 @@ func (n *Node) buildOrigins() (err error) {
 	if err := n.cluster.openClient(n); err != nil {
 		return err
 	}
+	n.origins.Health().Restore(n.disks)
 	n.rpc = rpc.NewEndpoint(n.id, n.cluster.peers.Conn)
 	n.rateLimits = ratelimit.NewManager(n.rpc, n.cluster.Ring.History().Current, int64(n.cfg.MaxOriginRate))
 	return nil
@@ -264,7 +265,14 @@ func (n *Node) buildWriteback() error {
 		archives.StateDir = filepath.Join(n.staging.Dir, "archives")
 	}
 	n.archives = archive.New(archives)
+	n.notices = notice.New(notice.Config{
+		Endpoint:  n.rpc,
+		Table:     n.cluster.Ring.History().Current,
+		Joined:    n.cluster.Joined(),
+		Available: n.cluster.peers.Health().Available,
+	})
 	n.writeback = writeback.New(writeback.Config{
+		Announce:  func(b objstore.Bucket, key string) { n.notices.Bucket(b).Announce(key) },
 		Area:      n.staging,
 		Endpoint:  n.rpc,
 		Members:   n.cluster.Group.Members,
@@ -374,14 +382,8 @@ func (n *Node) buildLoaders() error {
 
 // buildMounts creates the services that applications read and write through.
 func (n *Node) buildMounts(keeper *mount.Keeper) error {
-	notices := notice.New(notice.Config{
-		Endpoint:  n.rpc,
-		Table:     n.cluster.Ring.History().Current,
-		Joined:    n.cluster.Joined(),
-		Available: n.cluster.peers.Health().Available,
-	})
 	n.writes = &write.Service{
-		Notices:   notices,
+		Notices:   n.notices,
 		Node:      n.cfg,
 		Area:      n.staging,
 		Origins:   n.origins,
@@ -415,8 +417,8 @@ func (n *Node) buildMounts(keeper *mount.Keeper) error {
 		ReplacedAt:   n.policy.Stale.ReplacedAt,
 		Snapshots:    n.snapshots,
 		Logger:       n.log,
-		InvalidateMounts: func(ctx context.Context, b objstore.Bucket, prefix string) error {
-			return n.requests.do(ctx, func(ctx context.Context) error { return n.mounts.Invalidate(ctx, b, prefix) })
+		InvalidateMounts: func(ctx context.Context, r objstore.Refresh) error {
+			return n.requests.do(ctx, func(ctx context.Context) error { return n.mounts.Invalidate(ctx, r) })
 		},
 		ExpireFile: func(ctx context.Context, obj chunk.Object) error {
 			return n.requests.do(ctx, func(ctx context.Context) error { return n.mounts.ExpireFile(ctx, obj) })

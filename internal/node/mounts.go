@@ -42,6 +42,7 @@ func (b mountBackend) Configure(m *mount.Mount, c *fuse.Config) {
 		class, _ := n.policy.Classify(obj, obj.ID())
 		return class == evict.Pinned
 	}
+	c.Notices = n.notices.Changes(m.Bucket)
 	c.OutageAuthTTL = time.Duration(n.cfg.OutageAuthTTL)
 	c.Identity = m.Principal.Identity
 	if grant.Covers(m.Principal.Bucket()) && !n.cfg.StrictAuth {

@@ -39,6 +39,7 @@ import (
 	"github.com/shardwell/shardwell/internal/snapshot"
 	"github.com/shardwell/shardwell/internal/write"
 	"github.com/shardwell/shardwell/internal/write/archive"
+	"github.com/shardwell/shardwell/internal/write/notice"
 	"github.com/shardwell/shardwell/internal/write/writeback"
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/objstore/origin"
@@ -64,6 +65,7 @@ type Node struct {
 	writeback     *writeback.Service
 	archives      *archive.Service
 	writes        *write.Service
+	notices       *notice.Service
 	arena         *mem.Arena
 	buffers       *kernel.Buffers // shared by all mounts
 	shares        sizing.Memory   // of the memory limit
@@ -137,6 +139,7 @@ func (n *Node) Run(ctx context.Context) error {
 		n.buffers.Run,
 		n.cluster.peers.Health().Slow.Run,
 		n.metadata.Run,
+		func(ctx context.Context) { n.origins.Health().Save(ctx, n.disks) },
 		n.grants.Run,
 		n.snapshots.Run,
 		n.runControlPlane,

@@ -117,7 +117,9 @@ func (n *Node) RefreshFor(ctx context.Context, user *fuse.User, arg string) (res
 			if err := n.checkMayRefresh(ctx, user, dir); err != nil {
 				return err
 			}
-			err := n.objects.RefreshIn(ctx, n.invalidator, dir.Mount.Bucket, dir.Dataset.Prefix, &result)
+			r := objstore.Refresh{Bucket: dir.Mount.Bucket, Prefix: dir.Dataset.Prefix}
+			r.SparesNode = user != nil && !dir.Mount.Principal.IsNode()
+			err := n.objects.RefreshIn(ctx, n.invalidator, r, &result)
 			if err != nil {
 				return n.withNames(oneLine(fmt.Errorf("refresh %s failed on some nodes: %w", arg, err)))
 			}

@@ -41,8 +41,8 @@ type Service struct {
 	ReplacedAt func(chunk.Object) time.Time
 	// ForgetGrants drops this node's grants for a bucket. A grant records that a tenant was allowed to read an object.
 	ForgetGrants func(objstore.Bucket)
-	// InvalidateMounts drops the metadata under prefix from this node's mounts.
-	InvalidateMounts func(ctx context.Context, b objstore.Bucket, prefix string) error
+	// InvalidateMounts drops the metadata that r selects from this node's mounts.
+	InvalidateMounts func(ctx context.Context, r objstore.Refresh) error
 	// ExpireFile expires the cached metadata of a file in each local mount that shows exactly the given version.
 	ExpireFile func(context.Context, chunk.Object) error
 }
@@ -114,9 +114,9 @@ func (r *request) authorize(ctx context.Context, key string) (objstore.Info, err
 
 // Peers invalidates metadata on the other nodes for [Service.Refresh].
 type Peers interface {
-	// InvalidatePeers drops the metadata under prefix on all other nodes and returns the number
+	// InvalidatePeers drops the metadata that r selects on all other nodes and returns the number
 	// of entries dropped and the names of the nodes that did not respond.
-	InvalidatePeers(ctx context.Context, b objstore.Bucket, prefix string) (int, []string, error)
+	InvalidatePeers(ctx context.Context, r objstore.Refresh) (int, []string, error)
 }
 
 // Refresh drops the cached metadata under uri on every node, and returns the number of entries dropped. It covers the
@@ -142,7 +142,7 @@ func (s *Service) Refresh(ctx context.Context, peers Peers, uri, endpoint string
 	}
 	var errs []error
 	for _, b := range inBothScopes(bucket) {
-		errs = append(errs, s.RefreshIn(ctx, peers, b, prefix, &result))
+		errs = append(errs, s.RefreshIn(ctx, peers, objstore.Refresh{Bucket: b, Prefix: prefix}, &result))
 	}
 	if err := errors.Join(errs...); err != nil {
 		return result, fmt.Errorf("refresh %s failed on some nodes: %w", u, err)
@@ -153,12 +153,10 @@ func (s *Service) Refresh(ctx context.Context, peers Peers, uri, endpoint string
 	return result, s.checkNoLink(ctx, bucket, prefix)
 }
 
-// RefreshIn drops the cached metadata under a prefix of one bucket on every node, and adds the outcome to result.
-func (s *Service) RefreshIn(
-	ctx context.Context, peers Peers, b objstore.Bucket, prefix string, result *RefreshResult,
-) error {
-	remote, deferred, remoteErr := peers.InvalidatePeers(ctx, b, prefix)
-	local, localErr := s.Invalidate(ctx, b, prefix)
+// RefreshIn drops the cached metadata that r selects on every node, and adds the outcome to result.
+func (s *Service) RefreshIn(ctx context.Context, peers Peers, r objstore.Refresh, result *RefreshResult) error {
+	remote, deferred, remoteErr := peers.InvalidatePeers(ctx, r)
+	local, localErr := s.Invalidate(ctx, r)
 	result.Invalidated += remote + local
 	result.Deferred = slices.Compact(slices.Sorted(slices.Values(append(result.Deferred, deferred...))))
 	return errors.Join(remoteErr, localErr)
@@ -187,14 +185,16 @@ func inBothScopes(b objstore.Bucket) []objstore.Bucket {
 	return []objstore.Bucket{b, b.Shared()}
 }
 
-// Invalidate drops this node's cached metadata under prefix in b, and its cached permissions for all of b. This also
-// applies to other buckets with the same name; see [objstore.Bucket.SameName]. Invalidate returns the number of entries
-// dropped. If a mount fails, Invalidate continues with the others and joins the errors.
-func (s *Service) Invalidate(ctx context.Context, b objstore.Bucket, prefix string) (dropped int, err error) {
-	s.ForgetGrants(b)
-	s.Auth.ForgetVersions(b)
-	dropped = s.Metadata.Invalidate(b, prefix)
-	return dropped, s.InvalidateMounts(ctx, b, prefix)
+// Invalidate drops this node's cached metadata that r selects. Unless r spares the node, it also drops the cached
+// permissions for the whole bucket. Invalidate returns the number of entries dropped. If a mount fails, Invalidate
+// continues with the others and joins the errors.
+func (s *Service) Invalidate(ctx context.Context, r objstore.Refresh) (dropped int, err error) {
+	if !r.SparesNode {
+		s.ForgetGrants(r.Bucket)
+		s.Auth.ForgetVersions(r.Bucket)
+	}
+	dropped = s.Metadata.Invalidate(r)
+	return dropped, s.InvalidateMounts(ctx, r)
 }
 
 // invalidateTimeout bounds the wait for the kernel, because the process that holds the directory

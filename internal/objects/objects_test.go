@@ -82,13 +82,13 @@ func newFixture(t *testing.T, authTTL time.Duration) fixture {
 		Config:     cfg, Auth: auth.New(authConfig, pool, log), Origins: pool, Metadata: metadata, Cache: blocks, Logger: log,
 		Exempt:           func(context.Context, chunk.Object) func() { return func() {} },
 		ForgetGrants:     func(objstore.Bucket) {},
-		InvalidateMounts: func(context.Context, objstore.Bucket, string) error { return nil },
+		InvalidateMounts: func(context.Context, objstore.Refresh) error { return nil },
 	}, guard}
 }
 
 type noPeers struct{}
 
-func (noPeers) InvalidatePeers(context.Context, objstore.Bucket, string) (int, []string, error) {
+func (noPeers) InvalidatePeers(context.Context, objstore.Refresh) (int, []string, error) {
 	return 0, nil, nil
 }
 

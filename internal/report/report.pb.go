@@ -2116,20 +2116,18 @@ func (x *SkippedKey) GetReason() string {
 // MountStatus is the output of "shardwell status DIR --json". Any reader of the mount can see it, so it holds
 // nothing about other mounts, apart from sums over the node.
 type MountStatus struct {
-	state          protoimpl.MessageState `protogen:"open.v1"`
-	Uri            string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`
-	Problems       []string               `protobuf:"bytes,2,rep,name=problems,proto3" json:"problems,omitempty"` // for people
-	Upload         *Upload                `protobuf:"bytes,3,opt,name=upload,proto3" json:"upload,omitempty"`
-	Processes      int64                  `protobuf:"varint,4,opt,name=processes,proto3" json:"processes,omitempty"` // that have used the mount recently, as far as the daemon can see them
-	Recent         *Period                `protobuf:"bytes,5,opt,name=recent,proto3" json:"recent,omitempty"`        // the last minute
-	Total          *Period                `protobuf:"bytes,6,opt,name=total,proto3" json:"total,omitempty"`          // since the mount, or since the daemon restarted
-	Node           *NodeTotals            `protobuf:"bytes,7,opt,name=node,proto3" json:"node,omitempty"`
-	BulkFiles      int64                  `protobuf:"varint,16,opt,name=bulk_files,json=bulkFiles,proto3" json:"bulk_files,omitempty"`                   // known samples that --consistency auto revalidates less often than other files
-	BulkTtlSeconds float64                `protobuf:"fixed64,30,opt,name=bulk_ttl_seconds,json=bulkTtlSeconds,proto3" json:"bulk_ttl_seconds,omitempty"` // the longest TTL among them
-	ChangingFile   string                 `protobuf:"bytes,31,opt,name=changing_file,json=changingFile,proto3" json:"changing_file,omitempty"`           // set while programs keep seeing changes: the path of the latest, below the mount point
-	LastError      string                 `protobuf:"bytes,32,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`                    // the latest error that a program got and its age, for people
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Uri           string                 `protobuf:"bytes,1,opt,name=uri,proto3" json:"uri,omitempty"`
+	Problems      []string               `protobuf:"bytes,2,rep,name=problems,proto3" json:"problems,omitempty"` // for people
+	Upload        *Upload                `protobuf:"bytes,3,opt,name=upload,proto3" json:"upload,omitempty"`
+	Processes     int64                  `protobuf:"varint,4,opt,name=processes,proto3" json:"processes,omitempty"` // that have used the mount recently, as far as the daemon can see them
+	Recent        *Period                `protobuf:"bytes,5,opt,name=recent,proto3" json:"recent,omitempty"`        // the last minute
+	Total         *Period                `protobuf:"bytes,6,opt,name=total,proto3" json:"total,omitempty"`          // since the mount, or since the daemon restarted
+	Node          *NodeTotals            `protobuf:"bytes,7,opt,name=node,proto3" json:"node,omitempty"`
+	ChangingFile  string                 `protobuf:"bytes,31,opt,name=changing_file,json=changingFile,proto3" json:"changing_file,omitempty"` // set while programs keep seeing changes: the path of the latest, below the mount point
+	LastError     string                 `protobuf:"bytes,32,opt,name=last_error,json=lastError,proto3" json:"last_error,omitempty"`          // the latest error that a program got and its age, for people
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *MountStatus) Reset() {
@@ -2209,20 +2207,6 @@ func (x *MountStatus) GetNode() *NodeTotals {
 		return x.Node
 	}
 	return nil
-}
-
-func (x *MountStatus) GetBulkFiles() int64 {
-	if x != nil {
-		return x.BulkFiles
-	}
-	return 0
-}
-
-func (x *MountStatus) GetBulkTtlSeconds() float64 {
-	if x != nil {
-		return x.BulkTtlSeconds
-	}
-	return 0
 }
 
 func (x *MountStatus) GetChangingFile() string {
@@ -2928,7 +2912,7 @@ const file_internal_report_report_proto_rawDesc = "" +
 	"\n" +
 	"SkippedKey\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
-	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xb8\x03\n" +
+	"\x06reason\x18\x02 \x01(\tR\x06reason\"\xfb\x02\n" +
 	"\vMountStatus\x12\x10\n" +
 	"\x03uri\x18\x01 \x01(\tR\x03uri\x12\x1a\n" +
 	"\bproblems\x18\x02 \x03(\tR\bproblems\x123\n" +
@@ -2936,13 +2920,10 @@ const file_internal_report_report_proto_rawDesc = "" +
 	"\tprocesses\x18\x04 \x01(\x03R\tprocesses\x123\n" +
 	"\x06recent\x18\x05 \x01(\v2\x1b.shardwell.report.v1.PeriodR\x06recent\x121\n" +
 	"\x05total\x18\x06 \x01(\v2\x1b.shardwell.report.v1.PeriodR\x05total\x123\n" +
-	"\x04node\x18\a \x01(\v2\x1f.shardwell.report.v1.NodeTotalsR\x04node\x12\x1d\n" +
-	"\n" +
-	"bulk_files\x18\x10 \x01(\x03R\tbulkFiles\x12(\n" +
-	"\x10bulk_ttl_seconds\x18\x1e \x01(\x01R\x0ebulkTtlSeconds\x12#\n" +
+	"\x04node\x18\a \x01(\v2\x1f.shardwell.report.v1.NodeTotalsR\x04node\x12#\n" +
 	"\rchanging_file\x18\x1f \x01(\tR\fchangingFile\x12\x1d\n" +
 	"\n" +
-	"last_error\x18  \x01(\tR\tlastError\"\xf2\x01\n" +
+	"last_error\x18  \x01(\tR\tlastErrorJ\x04\b\x10\x10\x11J\x04\b\x1e\x10\x1f\"\xf2\x01\n" +
 	"\n" +
 	"NodeTotals\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +

@@ -169,6 +169,7 @@ func (s *Service) preparePeer(ctx context.Context, m *mount.Mount, w objstore.Pu
 func (s *Service) Configure(m *mount.Mount, c *fuse.Config) {
 	if m.Options.Writable {
 		c.Cluster = s.Notices.Bucket(m.Bucket)
+		c.Changed = s.Notices.Bucket(m.Bucket).Announcer(m.Prefix)
 		c.LazyAppends = lazyAppends(m.Options)
 		c.AtomicFiles = m.Options.AtomicFiles
 		c.CloseTimeout = time.Duration(m.Options.CloseTimeout)

@@ -32,6 +32,14 @@ func (s *OriginState) DownSince() time.Time {
 	return s.since
 }
 
+// Uptime implements [objstore.OriginState]. It knows only the current outage, which began with its first waiter.
+func (s *OriginState) Uptime(t time.Time) time.Duration {
+	if since := s.DownSince(); !since.IsZero() {
+		return max(0, since.Add(-s.Delay).Sub(t))
+	}
+	return time.Since(t)
+}
+
 // AwaitOutage implements [objstore.OriginState].
 func (s *OriginState) AwaitOutage(ctx context.Context) bool {
 	for s.DownSince().IsZero() {

@@ -61,6 +61,9 @@ type inquiry struct {
 // endInquiry returns s to phase Up. The caller holds h.mu.
 func (h *Health) endInquiry(s *bucketHealth) {
 	if s.inquiry != nil {
+		if s.phase == Down {
+			s.endOutage()
+		}
 		h.inquiries.Add(-1)
 		s.inquiry.cancel()
 		s.inquiry = nil

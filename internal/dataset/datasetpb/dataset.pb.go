@@ -25,6 +25,7 @@ const (
 type InvalidateRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Dataset       *evictpb.Dataset       `protobuf:"bytes,1,opt,name=dataset,proto3" json:"dataset,omitempty"`
+	SparesNode    bool                   `protobuf:"varint,2,opt,name=spares_node,json=sparesNode,proto3" json:"spares_node,omitempty"` // keep what was fetched with the credentials of the nodes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -64,6 +65,13 @@ func (x *InvalidateRequest) GetDataset() *evictpb.Dataset {
 		return x.Dataset
 	}
 	return nil
+}
+
+func (x *InvalidateRequest) GetSparesNode() bool {
+	if x != nil {
+		return x.SparesNode
+	}
+	return false
 }
 
 type InvalidateResponse struct {
@@ -392,9 +400,11 @@ var File_internal_dataset_datasetpb_dataset_proto protoreflect.FileDescriptor
 
 const file_internal_dataset_datasetpb_dataset_proto_rawDesc = "" +
 	"\n" +
-	"(internal/dataset/datasetpb/dataset.proto\x12\x14shardwell.dataset.v1\x1a\x1fcache/evict/evictpb/evict.proto\"J\n" +
+	"(internal/dataset/datasetpb/dataset.proto\x12\x14shardwell.dataset.v1\x1a\x1fcache/evict/evictpb/evict.proto\"k\n" +
 	"\x11InvalidateRequest\x125\n" +
-	"\adataset\x18\x01 \x01(\v2\x1b.shardwell.evict.v1.DatasetR\adataset\"=\n" +
+	"\adataset\x18\x01 \x01(\v2\x1b.shardwell.evict.v1.DatasetR\adataset\x12\x1f\n" +
+	"\vspares_node\x18\x02 \x01(\bR\n" +
+	"sparesNode\"=\n" +
 	"\x12InvalidateResponse\x12'\n" +
 	"\x0fdropped_entries\x18\x01 \x01(\x03R\x0edroppedEntries\"g\n" +
 	"\x14DeferredInvalidation\x125\n" +

@@ -503,7 +503,7 @@ func TestAdviceNamesTheCauseOfLookups(t *testing.T) {
 	for names, want := range map[Names]string{
 		{Consistency: "open", Writable: true}:                     "read-only mount",
 		{Consistency: "open", Authorizes: true}:                   "each open must then ask the origin",
-		{Consistency: "ttl"}:                                      "less often",
+		{Consistency: "ttl"}:                                      "not checked again",
 		{Consistency: "auto", Authorizes: true}:                   "do not rotate",
 		{Consistency: "auto", Authorizes: true, StrictAuth: true}: "--strict-auth",
 		{Consistency: "auto"}:                                     "snapshot",

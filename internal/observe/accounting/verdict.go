@@ -309,20 +309,28 @@ func (n Names) paysForRenewal(c Counters) bool {
 	return n.KeysRenewed && remembers && manySmallFiles && n.checksMostOpens(c)
 }
 
+// rechecksNames reports whether metadata expires several times in a job.
+func (n Names) rechecksNames() bool {
+	return !n.Snapshot && (n.Consistency == "auto" || (n.Consistency == "ttl" && n.TTL < longTTL))
+}
+
 // advise names the setting that makes opens wait for the origin's metadata, or returns "" if there is none.
 func (n Names) advise(c Counters) string {
 	checksMostOpens := n.checksMostOpens(c)
 	switch {
 	case n.Writable:
 		return "read the dataset through a read-only mount, which caches names"
-	case checksMostOpens && (n.StrictAuth || c.OpenedBytes/c.Opens > objstore.SmallObjectBytes):
-		return "use more workers, because the origin must authorize each open of a large file, " +
-			"and of any file on a node with --strict-auth"
+	case checksMostOpens && c.OpenedBytes/c.Opens > objstore.SmallObjectBytes:
+		return "use more workers or submit a plan, because the origin must authorize each open of a large file"
+	case checksMostOpens && n.StrictAuth:
+		return "submit a plan, as shardwell.Sampler does, so that the origin authorizes each file ahead of its open; " +
+			"if policies go by directory, an administrator can start the nodes with --strict-auth=false"
 	case checksMostOpens:
 		return "wait for the second epoch, because the origin authorizes each file once; if this goes on, " +
 			"check for denied opens, use credentials that do not rotate, or raise the nodes' --memory"
-	case n.Consistency == "ttl" && n.TTL < longTTL && !n.Snapshot:
-		return "mount a snapshot, or with `--consistency auto`, which checks a large, unchanging dataset less often"
+	case n.rechecksNames():
+		return "if the dataset does not change, mount it with `--consistency immutable` or as a snapshot, " +
+			"so that its files are not checked again"
 	}
 	return ""
 }

@@ -1,10 +1,12 @@
-// Package notice tells the writable mounts on all nodes that a directory was removed, or that its files changed.
+// Package notice tells the mounts on all nodes that a directory was removed, or that its files changed.
 //
-// Without these notices, a mount would have to ask the origin about every directory in every path. Instead, each bucket
+// Without these notices, a writable mount would have to ask the origin about every directory in every path. Instead, each bucket
 // has a counter, called its generation, that changes whenever a directory is removed. Three members, chosen by the
 // ring, each keep a copy of the counter. A node increments all three copies before rmdir or rename returns. A lookup
 // reads the first copy to detect removals. Each directory has a generation too, which changes with its files. See
 // "Lookups" in docs/design/writes.md.
+//
+// Read-only mounts follow a log of the names that have changed; see feed.go and docs/design/metadata.md.
 //
 // The mounts of a job also share the result of one [objstore.Probe] through this package.
 package notice
@@ -15,6 +17,8 @@ import (
 	"strconv"
 	"sync/atomic"
 	"time"
+
+	"github.com/hashicorp/golang-lru/v2/simplelru"
 
 	"github.com/shardwell/shardwell/base/backoff"
 	"github.com/shardwell/shardwell/internal/write/notice/noticepb"
@@ -48,19 +52,26 @@ type Config struct {
 // A Service holds this node's generation counters, and gives its mounts access to those on other members. It is safe
 // for concurrent use.
 type Service struct {
-	cfg          Config
-	joinDeadline time.Time
+	cfg     Config
+	started time.Time
+	feeds   [feedCount]*feed
+	busy    busyDirs
 }
 
 // New returns a Service and registers its RPC methods with cfg.Endpoint.
 func New(cfg Config) *Service {
-	holder := new(server)
+	s := &Service{cfg: cfg, started: time.Now()}
+	s.busy.dirs, _ = simplelru.NewLRU[uint64, *recentNames](maxBusyDirs, nil) // fails only for a size below 1
+	for i := range s.feeds {
+		s.feeds[i] = newFeed(s, uint32(i))
+	}
+	holder := &server{feeds: s.feeds}
 	for i := range generationSlots {
 		holder.buckets[i].Store(rand.Uint64()) // so that no other process repeats a generation
 		holder.dirs[i].Store(rand.Uint64())
 	}
 	noticepb.RegisterNoticesServer(cfg.Endpoint, holder)
-	return &Service{cfg: cfg, joinDeadline: time.Now().Add(joinTimeout)}
+	return s
 }
 
 // A Bucket implements writable.Cluster for the mounts of one bucket. It is safe for concurrent use.
@@ -82,7 +93,7 @@ func (b Bucket) Generation(ctx context.Context) uint64 {
 // Advance increments the bucket's generation on each member that holds it. It ignores members that do not respond.
 func (b Bucket) Advance(ctx context.Context) {
 	// Mounts resume before the node joins the cluster. Until then, the node would consider itself the only holder.
-	_ = backoff.SleepOrWake(ctx, time.Until(b.service.joinDeadline), b.service.cfg.Joined)
+	_ = backoff.SleepOrWake(ctx, joinTimeout-time.Since(b.service.started), b.service.cfg.Joined)
 	for _, done := range (counter{Service: b.service, key: b.key}).increment(ctx) {
 		<-done
 	}
@@ -162,6 +173,7 @@ type server struct {
 	noticepb.UnimplementedNoticesServer
 	buckets, dirs [generationSlots]atomic.Uint64
 	probes        probes
+	feeds         [feedCount]*feed
 }
 
 func (s *server) Generation(_ context.Context, req *noticepb.GenerationRequest) (*noticepb.GenerationResponse, error) {

@@ -44,6 +44,7 @@ func (ld *leader) applyGroups(ctx context.Context, groups [][]task, results map[
 				if err != nil {
 					return fmt.Errorf("%s: %w", t.last().Key, err)
 				}
+				ld.announce(t)
 				mu.Lock()
 				defer mu.Unlock()
 				for _, op := range t.ops {
@@ -58,6 +59,15 @@ func (ld *leader) applyGroups(ctx context.Context, groups [][]task, results map[
 		}
 	}
 	return nil
+}
+
+// announce tells read-only mounts about t, which has only now reached the bucket that they read.
+func (ld *leader) announce(t task) {
+	if announce := ld.service.cfg.Announce; announce != nil {
+		for _, op := range t.ops {
+			announce(ld.link.Bucket, op.Key)
+		}
+	}
 }
 
 // run applies t with the encryption of the mount that made it, and returns the version that it stored.

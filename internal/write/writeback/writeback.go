@@ -100,6 +100,8 @@ type Config struct {
 	Health   *health.Table
 	// OnRead, if not nil, is called for each piece of a blob that this node reads, with the member that supplied it.
 	OnRead func(member string, bytes int64)
+	// Announce, if not nil, is called with each key that this node has changed in a bucket. It must not block.
+	Announce func(b objstore.Bucket, key string)
 	// Push sends data to [Service.Receive] on a member.
 	Push    func(ctx context.Context, member string, p transfer.Push) error
 	Origins Origins

@@ -21,6 +21,328 @@ const (
 	_ = protoimpl.EnforceVersion(protoimpl.MaxVersion - 20)
 )
 
+// Changes holds the hashes of what has changed, and the age of each change.
+type Changes struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Hashes        []uint64               `protobuf:"fixed64,1,rep,packed,name=hashes,proto3" json:"hashes,omitempty"`
+	AgeNanos      []int64                `protobuf:"varint,2,rep,packed,name=age_nanos,json=ageNanos,proto3" json:"age_nanos,omitempty"`
+	AllAgeNanos   int64                  `protobuf:"varint,3,opt,name=all_age_nanos,json=allAgeNanos,proto3" json:"all_age_nanos,omitempty"` // if positive, changes of this age are lost, so everything counts as changed then
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Changes) Reset() {
+	*x = Changes{}
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[0]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Changes) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Changes) ProtoMessage() {}
+
+func (x *Changes) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[0]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Changes.ProtoReflect.Descriptor instead.
+func (*Changes) Descriptor() ([]byte, []int) {
+	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{0}
+}
+
+func (x *Changes) GetHashes() []uint64 {
+	if x != nil {
+		return x.Hashes
+	}
+	return nil
+}
+
+func (x *Changes) GetAgeNanos() []int64 {
+	if x != nil {
+		return x.AgeNanos
+	}
+	return nil
+}
+
+func (x *Changes) GetAllAgeNanos() int64 {
+	if x != nil {
+		return x.AllAgeNanos
+	}
+	return 0
+}
+
+// A Cursor is a position in one member's log.
+type Cursor struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Log           uint64                 `protobuf:"fixed64,1,opt,name=log,proto3" json:"log,omitempty"`
+	Position      uint64                 `protobuf:"varint,2,opt,name=position,proto3" json:"position,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Cursor) Reset() {
+	*x = Cursor{}
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Cursor) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Cursor) ProtoMessage() {}
+
+func (x *Cursor) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Cursor.ProtoReflect.Descriptor instead.
+func (*Cursor) Descriptor() ([]byte, []int) {
+	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Cursor) GetLog() uint64 {
+	if x != nil {
+		return x.Log
+	}
+	return 0
+}
+
+func (x *Cursor) GetPosition() uint64 {
+	if x != nil {
+		return x.Position
+	}
+	return 0
+}
+
+type AnnounceRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Feed          uint32                 `protobuf:"varint,1,opt,name=feed,proto3" json:"feed,omitempty"`
+	Changes       *Changes               `protobuf:"bytes,2,opt,name=changes,proto3" json:"changes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AnnounceRequest) Reset() {
+	*x = AnnounceRequest{}
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AnnounceRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AnnounceRequest) ProtoMessage() {}
+
+func (x *AnnounceRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AnnounceRequest.ProtoReflect.Descriptor instead.
+func (*AnnounceRequest) Descriptor() ([]byte, []int) {
+	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *AnnounceRequest) GetFeed() uint32 {
+	if x != nil {
+		return x.Feed
+	}
+	return 0
+}
+
+func (x *AnnounceRequest) GetChanges() *Changes {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+type AnnounceResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AnnounceResponse) Reset() {
+	*x = AnnounceResponse{}
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AnnounceResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AnnounceResponse) ProtoMessage() {}
+
+func (x *AnnounceResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AnnounceResponse.ProtoReflect.Descriptor instead.
+func (*AnnounceResponse) Descriptor() ([]byte, []int) {
+	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{3}
+}
+
+type FollowRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Feed          uint32                 `protobuf:"varint,1,opt,name=feed,proto3" json:"feed,omitempty"`
+	Cursor        *Cursor                `protobuf:"bytes,2,opt,name=cursor,proto3" json:"cursor,omitempty"` // from the previous response
+	Relay         bool                   `protobuf:"varint,3,opt,name=relay,proto3" json:"relay,omitempty"`  // the receiver is no holder, and follows the feed itself
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FollowRequest) Reset() {
+	*x = FollowRequest{}
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FollowRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FollowRequest) ProtoMessage() {}
+
+func (x *FollowRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FollowRequest.ProtoReflect.Descriptor instead.
+func (*FollowRequest) Descriptor() ([]byte, []int) {
+	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *FollowRequest) GetFeed() uint32 {
+	if x != nil {
+		return x.Feed
+	}
+	return 0
+}
+
+func (x *FollowRequest) GetCursor() *Cursor {
+	if x != nil {
+		return x.Cursor
+	}
+	return nil
+}
+
+func (x *FollowRequest) GetRelay() bool {
+	if x != nil {
+		return x.Relay
+	}
+	return false
+}
+
+type FollowResponse struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Changes       *Changes               `protobuf:"bytes,1,opt,name=changes,proto3" json:"changes,omitempty"`
+	Cursor        *Cursor                `protobuf:"bytes,2,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	LagNanos      int64                  `protobuf:"varint,3,opt,name=lag_nanos,json=lagNanos,proto3" json:"lag_nanos,omitempty"` // newer changes may be missing
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *FollowResponse) Reset() {
+	*x = FollowResponse{}
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *FollowResponse) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*FollowResponse) ProtoMessage() {}
+
+func (x *FollowResponse) ProtoReflect() protoreflect.Message {
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use FollowResponse.ProtoReflect.Descriptor instead.
+func (*FollowResponse) Descriptor() ([]byte, []int) {
+	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *FollowResponse) GetChanges() *Changes {
+	if x != nil {
+		return x.Changes
+	}
+	return nil
+}
+
+func (x *FollowResponse) GetCursor() *Cursor {
+	if x != nil {
+		return x.Cursor
+	}
+	return nil
+}
+
+func (x *FollowResponse) GetLagNanos() int64 {
+	if x != nil {
+		return x.LagNanos
+	}
+	return 0
+}
+
 type GenerationRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Bucket        uint64                 `protobuf:"fixed64,1,opt,name=bucket,proto3" json:"bucket,omitempty"` // hash
@@ -32,7 +354,7 @@ type GenerationRequest struct {
 
 func (x *GenerationRequest) Reset() {
 	*x = GenerationRequest{}
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[0]
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -44,7 +366,7 @@ func (x *GenerationRequest) String() string {
 func (*GenerationRequest) ProtoMessage() {}
 
 func (x *GenerationRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[0]
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -57,7 +379,7 @@ func (x *GenerationRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GenerationRequest.ProtoReflect.Descriptor instead.
 func (*GenerationRequest) Descriptor() ([]byte, []int) {
-	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{0}
+	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *GenerationRequest) GetBucket() uint64 {
@@ -92,7 +414,7 @@ type ProbeRequest struct {
 
 func (x *ProbeRequest) Reset() {
 	*x = ProbeRequest{}
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[1]
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -104,7 +426,7 @@ func (x *ProbeRequest) String() string {
 func (*ProbeRequest) ProtoMessage() {}
 
 func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[1]
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -117,7 +439,7 @@ func (x *ProbeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeRequest.ProtoReflect.Descriptor instead.
 func (*ProbeRequest) Descriptor() ([]byte, []int) {
-	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{1}
+	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *ProbeRequest) GetKey() []byte {
@@ -150,7 +472,7 @@ type ProbeResponse struct {
 
 func (x *ProbeResponse) Reset() {
 	*x = ProbeResponse{}
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[2]
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -162,7 +484,7 @@ func (x *ProbeResponse) String() string {
 func (*ProbeResponse) ProtoMessage() {}
 
 func (x *ProbeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[2]
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -175,7 +497,7 @@ func (x *ProbeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProbeResponse.ProtoReflect.Descriptor instead.
 func (*ProbeResponse) Descriptor() ([]byte, []int) {
-	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{2}
+	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *ProbeResponse) GetForms() map[string]string {
@@ -194,7 +516,7 @@ type GenerationResponse struct {
 
 func (x *GenerationResponse) Reset() {
 	*x = GenerationResponse{}
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[3]
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -206,7 +528,7 @@ func (x *GenerationResponse) String() string {
 func (*GenerationResponse) ProtoMessage() {}
 
 func (x *GenerationResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[3]
+	mi := &file_internal_write_notice_noticepb_notice_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -219,7 +541,7 @@ func (x *GenerationResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use GenerationResponse.ProtoReflect.Descriptor instead.
 func (*GenerationResponse) Descriptor() ([]byte, []int) {
-	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{3}
+	return file_internal_write_notice_noticepb_notice_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *GenerationResponse) GetGeneration() uint64 {
@@ -233,7 +555,26 @@ var File_internal_write_notice_noticepb_notice_proto protoreflect.FileDescriptor
 
 const file_internal_write_notice_noticepb_notice_proto_rawDesc = "" +
 	"\n" +
-	"+internal/write/notice/noticepb/notice.proto\x12\x13shardwell.notice.v1\"\\\n" +
+	"+internal/write/notice/noticepb/notice.proto\x12\x13shardwell.notice.v1\"b\n" +
+	"\aChanges\x12\x16\n" +
+	"\x06hashes\x18\x01 \x03(\x06R\x06hashes\x12\x1b\n" +
+	"\tage_nanos\x18\x02 \x03(\x03R\bageNanos\x12\"\n" +
+	"\rall_age_nanos\x18\x03 \x01(\x03R\vallAgeNanos\"6\n" +
+	"\x06Cursor\x12\x10\n" +
+	"\x03log\x18\x01 \x01(\x06R\x03log\x12\x1a\n" +
+	"\bposition\x18\x02 \x01(\x04R\bposition\"]\n" +
+	"\x0fAnnounceRequest\x12\x12\n" +
+	"\x04feed\x18\x01 \x01(\rR\x04feed\x126\n" +
+	"\achanges\x18\x02 \x01(\v2\x1c.shardwell.notice.v1.ChangesR\achanges\"\x12\n" +
+	"\x10AnnounceResponse\"n\n" +
+	"\rFollowRequest\x12\x12\n" +
+	"\x04feed\x18\x01 \x01(\rR\x04feed\x123\n" +
+	"\x06cursor\x18\x02 \x01(\v2\x1b.shardwell.notice.v1.CursorR\x06cursor\x12\x14\n" +
+	"\x05relay\x18\x03 \x01(\bR\x05relay\"\x9a\x01\n" +
+	"\x0eFollowResponse\x126\n" +
+	"\achanges\x18\x01 \x01(\v2\x1c.shardwell.notice.v1.ChangesR\achanges\x123\n" +
+	"\x06cursor\x18\x02 \x01(\v2\x1b.shardwell.notice.v1.CursorR\x06cursor\x12\x1b\n" +
+	"\tlag_nanos\x18\x03 \x01(\x03R\blagNanos\"\\\n" +
 	"\x11GenerationRequest\x12\x16\n" +
 	"\x06bucket\x18\x01 \x01(\x06R\x06bucket\x12\x18\n" +
 	"\aadvance\x18\x02 \x01(\bR\aadvance\x12\x15\n" +
@@ -255,11 +596,13 @@ const file_internal_write_notice_noticepb_notice_proto_rawDesc = "" +
 	"\x12GenerationResponse\x12\x1e\n" +
 	"\n" +
 	"generation\x18\x01 \x01(\x06R\n" +
-	"generation2\xb8\x01\n" +
+	"generation2\xe4\x02\n" +
 	"\aNotices\x12]\n" +
 	"\n" +
 	"Generation\x12&.shardwell.notice.v1.GenerationRequest\x1a'.shardwell.notice.v1.GenerationResponse\x12N\n" +
-	"\x05Probe\x12!.shardwell.notice.v1.ProbeRequest\x1a\".shardwell.notice.v1.ProbeResponseB?Z=github.com/shardwell/shardwell/internal/write/notice/noticepbb\x06proto3"
+	"\x05Probe\x12!.shardwell.notice.v1.ProbeRequest\x1a\".shardwell.notice.v1.ProbeResponse\x12W\n" +
+	"\bAnnounce\x12$.shardwell.notice.v1.AnnounceRequest\x1a%.shardwell.notice.v1.AnnounceResponse\x12Q\n" +
+	"\x06Follow\x12\".shardwell.notice.v1.FollowRequest\x1a#.shardwell.notice.v1.FollowResponseB?Z=github.com/shardwell/shardwell/internal/write/notice/noticepbb\x06proto3"
 
 var (
 	file_internal_write_notice_noticepb_notice_proto_rawDescOnce sync.Once
@@ -273,27 +616,41 @@ func file_internal_write_notice_noticepb_notice_proto_rawDescGZIP() []byte {
 	return file_internal_write_notice_noticepb_notice_proto_rawDescData
 }
 
-var file_internal_write_notice_noticepb_notice_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_internal_write_notice_noticepb_notice_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_internal_write_notice_noticepb_notice_proto_goTypes = []any{
-	(*GenerationRequest)(nil),  // 0: shardwell.notice.v1.GenerationRequest
-	(*ProbeRequest)(nil),       // 1: shardwell.notice.v1.ProbeRequest
-	(*ProbeResponse)(nil),      // 2: shardwell.notice.v1.ProbeResponse
-	(*GenerationResponse)(nil), // 3: shardwell.notice.v1.GenerationResponse
-	nil,                        // 4: shardwell.notice.v1.ProbeRequest.FormsEntry
-	nil,                        // 5: shardwell.notice.v1.ProbeResponse.FormsEntry
+	(*Changes)(nil),            // 0: shardwell.notice.v1.Changes
+	(*Cursor)(nil),             // 1: shardwell.notice.v1.Cursor
+	(*AnnounceRequest)(nil),    // 2: shardwell.notice.v1.AnnounceRequest
+	(*AnnounceResponse)(nil),   // 3: shardwell.notice.v1.AnnounceResponse
+	(*FollowRequest)(nil),      // 4: shardwell.notice.v1.FollowRequest
+	(*FollowResponse)(nil),     // 5: shardwell.notice.v1.FollowResponse
+	(*GenerationRequest)(nil),  // 6: shardwell.notice.v1.GenerationRequest
+	(*ProbeRequest)(nil),       // 7: shardwell.notice.v1.ProbeRequest
+	(*ProbeResponse)(nil),      // 8: shardwell.notice.v1.ProbeResponse
+	(*GenerationResponse)(nil), // 9: shardwell.notice.v1.GenerationResponse
+	nil,                        // 10: shardwell.notice.v1.ProbeRequest.FormsEntry
+	nil,                        // 11: shardwell.notice.v1.ProbeResponse.FormsEntry
 }
 var file_internal_write_notice_noticepb_notice_proto_depIdxs = []int32{
-	4, // 0: shardwell.notice.v1.ProbeRequest.forms:type_name -> shardwell.notice.v1.ProbeRequest.FormsEntry
-	5, // 1: shardwell.notice.v1.ProbeResponse.forms:type_name -> shardwell.notice.v1.ProbeResponse.FormsEntry
-	0, // 2: shardwell.notice.v1.Notices.Generation:input_type -> shardwell.notice.v1.GenerationRequest
-	1, // 3: shardwell.notice.v1.Notices.Probe:input_type -> shardwell.notice.v1.ProbeRequest
-	3, // 4: shardwell.notice.v1.Notices.Generation:output_type -> shardwell.notice.v1.GenerationResponse
-	2, // 5: shardwell.notice.v1.Notices.Probe:output_type -> shardwell.notice.v1.ProbeResponse
-	4, // [4:6] is the sub-list for method output_type
-	2, // [2:4] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	0,  // 0: shardwell.notice.v1.AnnounceRequest.changes:type_name -> shardwell.notice.v1.Changes
+	1,  // 1: shardwell.notice.v1.FollowRequest.cursor:type_name -> shardwell.notice.v1.Cursor
+	0,  // 2: shardwell.notice.v1.FollowResponse.changes:type_name -> shardwell.notice.v1.Changes
+	1,  // 3: shardwell.notice.v1.FollowResponse.cursor:type_name -> shardwell.notice.v1.Cursor
+	10, // 4: shardwell.notice.v1.ProbeRequest.forms:type_name -> shardwell.notice.v1.ProbeRequest.FormsEntry
+	11, // 5: shardwell.notice.v1.ProbeResponse.forms:type_name -> shardwell.notice.v1.ProbeResponse.FormsEntry
+	6,  // 6: shardwell.notice.v1.Notices.Generation:input_type -> shardwell.notice.v1.GenerationRequest
+	7,  // 7: shardwell.notice.v1.Notices.Probe:input_type -> shardwell.notice.v1.ProbeRequest
+	2,  // 8: shardwell.notice.v1.Notices.Announce:input_type -> shardwell.notice.v1.AnnounceRequest
+	4,  // 9: shardwell.notice.v1.Notices.Follow:input_type -> shardwell.notice.v1.FollowRequest
+	9,  // 10: shardwell.notice.v1.Notices.Generation:output_type -> shardwell.notice.v1.GenerationResponse
+	8,  // 11: shardwell.notice.v1.Notices.Probe:output_type -> shardwell.notice.v1.ProbeResponse
+	3,  // 12: shardwell.notice.v1.Notices.Announce:output_type -> shardwell.notice.v1.AnnounceResponse
+	5,  // 13: shardwell.notice.v1.Notices.Follow:output_type -> shardwell.notice.v1.FollowResponse
+	10, // [10:14] is the sub-list for method output_type
+	6,  // [6:10] is the sub-list for method input_type
+	6,  // [6:6] is the sub-list for extension type_name
+	6,  // [6:6] is the sub-list for extension extendee
+	0,  // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_internal_write_notice_noticepb_notice_proto_init() }
@@ -307,7 +664,7 @@ func file_internal_write_notice_noticepb_notice_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_internal_write_notice_noticepb_notice_proto_rawDesc), len(file_internal_write_notice_noticepb_notice_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

@@ -21,6 +21,8 @@ const _ = grpc.SupportPackageIsVersion9
 const (
 	Notices_Generation_FullMethodName = "/shardwell.notice.v1.Notices/Generation"
 	Notices_Probe_FullMethodName      = "/shardwell.notice.v1.Notices/Probe"
+	Notices_Announce_FullMethodName   = "/shardwell.notice.v1.Notices/Announce"
+	Notices_Follow_FullMethodName     = "/shardwell.notice.v1.Notices/Follow"
 )
 
 // NoticesClient is the client API for Notices service.
@@ -33,6 +35,10 @@ type NoticesClient interface {
 	// Probe returns the result of a recent probe of an origin's write conditions. It waits for one that is running. An
 	// empty response asks the caller to probe, and to publish the result.
 	Probe(ctx context.Context, in *ProbeRequest, opts ...grpc.CallOption) (*ProbeResponse, error)
+	// Announce adds changes to a holder's log.
+	Announce(ctx context.Context, in *AnnounceRequest, opts ...grpc.CallOption) (*AnnounceResponse, error)
+	// Follow returns the changes that the caller has not seen yet.
+	Follow(ctx context.Context, in *FollowRequest, opts ...grpc.CallOption) (*FollowResponse, error)
 }
 
 type noticesClient struct {
@@ -63,6 +69,26 @@ func (c *noticesClient) Probe(ctx context.Context, in *ProbeRequest, opts ...grp
 	return out, nil
 }
 
+func (c *noticesClient) Announce(ctx context.Context, in *AnnounceRequest, opts ...grpc.CallOption) (*AnnounceResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(AnnounceResponse)
+	err := c.cc.Invoke(ctx, Notices_Announce_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
+func (c *noticesClient) Follow(ctx context.Context, in *FollowRequest, opts ...grpc.CallOption) (*FollowResponse, error) {
+	cOpts := append([]grpc.CallOption{grpc.StaticMethod()}, opts...)
+	out := new(FollowResponse)
+	err := c.cc.Invoke(ctx, Notices_Follow_FullMethodName, in, out, cOpts...)
+	if err != nil {
+		return nil, err
+	}
+	return out, nil
+}
+
 // NoticesServer is the server API for Notices service.
 // All implementations must embed UnimplementedNoticesServer
 // for forward compatibility.
@@ -73,6 +99,10 @@ type NoticesServer interface {
 	// Probe returns the result of a recent probe of an origin's write conditions. It waits for one that is running. An
 	// empty response asks the caller to probe, and to publish the result.
 	Probe(context.Context, *ProbeRequest) (*ProbeResponse, error)
+	// Announce adds changes to a holder's log.
+	Announce(context.Context, *AnnounceRequest) (*AnnounceResponse, error)
+	// Follow returns the changes that the caller has not seen yet.
+	Follow(context.Context, *FollowRequest) (*FollowResponse, error)
 	mustEmbedUnimplementedNoticesServer()
 }
 
@@ -88,6 +118,12 @@ func (UnimplementedNoticesServer) Generation(context.Context, *GenerationRequest
 }
 func (UnimplementedNoticesServer) Probe(context.Context, *ProbeRequest) (*ProbeResponse, error) {
 	return nil, status.Error(codes.Unimplemented, "method Probe not implemented")
+}
+func (UnimplementedNoticesServer) Announce(context.Context, *AnnounceRequest) (*AnnounceResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Announce not implemented")
+}
+func (UnimplementedNoticesServer) Follow(context.Context, *FollowRequest) (*FollowResponse, error) {
+	return nil, status.Error(codes.Unimplemented, "method Follow not implemented")
 }
 func (UnimplementedNoticesServer) mustEmbedUnimplementedNoticesServer() {}
 func (UnimplementedNoticesServer) testEmbeddedByValue()                 {}
@@ -146,6 +182,42 @@ func _Notices_Probe_Handler(srv interface{}, ctx context.Context, dec func(inter
 	return interceptor(ctx, in, info, handler)
 }
 
+func _Notices_Announce_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(AnnounceRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NoticesServer).Announce(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Notices_Announce_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NoticesServer).Announce(ctx, req.(*AnnounceRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
+func _Notices_Follow_Handler(srv interface{}, ctx context.Context, dec func(interface{}) error, interceptor grpc.UnaryServerInterceptor) (interface{}, error) {
+	in := new(FollowRequest)
+	if err := dec(in); err != nil {
+		return nil, err
+	}
+	if interceptor == nil {
+		return srv.(NoticesServer).Follow(ctx, in)
+	}
+	info := &grpc.UnaryServerInfo{
+		Server:     srv,
+		FullMethod: Notices_Follow_FullMethodName,
+	}
+	handler := func(ctx context.Context, req interface{}) (interface{}, error) {
+		return srv.(NoticesServer).Follow(ctx, req.(*FollowRequest))
+	}
+	return interceptor(ctx, in, info, handler)
+}
+
 // Notices_ServiceDesc is the grpc.ServiceDesc for Notices service.
 // It's only intended for direct use with grpc.RegisterService,
 // and not to be introspected or modified (even as a copy)
@@ -160,6 +232,14 @@ var Notices_ServiceDesc = grpc.ServiceDesc{
 		{
 			MethodName: "Probe",
 			Handler:    _Notices_Probe_Handler,
+		},
+		{
+			MethodName: "Announce",
+			Handler:    _Notices_Announce_Handler,
+		},
+		{
+			MethodName: "Follow",
+			Handler:    _Notices_Follow_Handler,
 		},
 	},
 	Streams:  []grpc.StreamDesc{},

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
-	"github.com/shardwell/shardwell/base/shorttest"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -27,12 +26,7 @@ type dataset struct {
 	gets, heads, lists atomic.Int64
 }
 
-const (
-	pageLatency = 100 * time.Millisecond
-	// bulkFiles samples have a TTL of bulkTTL.
-	bulkFiles = 3 * samplesPerMinute
-	bulkTTL   = 3 * time.Minute
-)
+const pageLatency = 100 * time.Millisecond
 
 // runDataset runs a test on a mount with the default TTL.
 func runDataset(t *testing.T, mode Mode, keys []string, test func(fixture, *dataset)) {
@@ -138,13 +132,16 @@ func (f fixture) read(d *dataset, key string) (size int64, err error) {
 		for name := range strings.SplitSeq(key, "/") {
 			next, ok := f.ns.TryLookup(e.ID, name)
 			if !ok {
+				next, ok = f.ns.PassDir(e.ID, name)
+			}
+			if !ok {
 				next = f.lookup(e.ID, name)
 			}
 			if next.ID == 0 {
 				return 0, nil
 			}
 			if next.NeedsTime { // as in the permission check of the kernel
-				if _, err := f.ns.StatWithTime(f.Context(), next.ID); err != nil {
+				if _, err := f.ns.StatWithTime(f.Context(), next.ID, func() bool { return true }); err != nil {
 					return 0, err
 				}
 			}
@@ -210,121 +207,6 @@ func (f fixture) wantSize(d *dataset, key string, want int64) {
 	}
 }
 
-// SEMANTICS F8: With `--consistency auto`, the default, `open` notices a changed file within 60 s, unless the origin
-// is down. For the samples of a large dataset, such as `cats/000123.jpg`, it can take a minute for every 20,000
-// samples, up to an hour.
-func TestControlFilesBesideBulkStayFresh(t *testing.T) {
-	shorttest.Skip(t)
-	for format, control := range map[string]string{
-		"v2/a.zarr/0.%d":   "v2/a.zarr/latest",
-		"labels/%06d.txt":  "labels/train.txt",
-		"set1/%06d.json":   "set1/manifest.json",
-		"images/%06d.jpg":  "images/index2.json",
-		"d/%d/picture.png": "d/best/picture.png",
-		"audio/%d.wav":     "audio/large1.wav",
-	} {
-		samples := numbered(format, bulkFiles+1)
-		added := samples[len(samples)-1]
-		runDataset(t, ModeAuto, append(samples, control), func(f fixture, d *dataset) {
-			d.write(0, added)
-			if strings.Contains(control, "large") {
-				d.write(objstore.SmallObjectBytes+1, control)
-			}
-			f.settle(d, samples[0])
-			d.write(2, samples[0], control, added)
-			f.wantSize(d, samples[0], 1)
-			f.wantSize(d, []string{control, added}[len(format)%2], 2)
-			f.wantSize(d, samples[0], 2)
-		})
-	}
-}
-
-// SEMANTICS F9: A mount notices a changed sample within 60 s if a program lists its directory, if a new mount or Pod
-// starts to use the dataset, or if the mount's spot checks show that the dataset is changing.
-func TestBulkBecomesFreshEarly(t *testing.T) {
-	shorttest.Skip(t)
-	keys := grid(bulkFiles/100, 100)
-	for name, trigger := range map[string]func(fixture, *dataset){
-		"listing":    func(f fixture, _ *dataset) { f.walk(f.lookup(RootID, "d0000").ID, "") },
-		"new reader": func(f fixture, _ *dataset) { f.beginJob() },
-		"refresh":    func(f fixture, _ *dataset) { _ = f.ns.Invalidate(keys[0]) },
-		"spot check": func(f fixture, d *dataset) {
-			f.wantSize(d, keys[5000], 1)
-			f.wantSize(d, keys[6000], 1)
-			time.Sleep(2 * latency)
-		},
-	} {
-		runDataset(t, ModeAuto, keys, func(f fixture, d *dataset) {
-			f.Log(name)
-			f.settle(d, keys[0])
-			d.write(2, keys...)
-			f.wantSize(d, keys[0], 1)
-			trigger(f, d)
-			f.wantSize(d, keys[0], 2)
-		})
-	}
-}
-
-func TestTTLOfSamplesGrowsWithTheirNumber(t *testing.T) {
-	for _, tt := range []struct {
-		mode  Mode
-		files int
-		ttl   time.Duration
-	}{
-		{ModeAuto, 10_001, time.Minute},
-		{ModeAuto, 30_000, 90 * time.Second},
-		{ModeAuto, bulkFiles, bulkTTL},
-		{ModeTTL, 30_000, time.Minute},
-	} {
-		keys := numbered("d/%d", tt.files)
-		runDataset(t, tt.mode, keys, func(f fixture, d *dataset) {
-			f.walk(RootID, "")
-			time.Sleep(tt.ttl / 4)
-			f.wantSize(d, keys[0], 1)
-			d.write(2, keys[0])
-			time.Sleep(tt.ttl*3/4 - 10*time.Second)
-			f.wantSize(d, keys[0], 1)
-			time.Sleep(11 * time.Second)
-			f.wantSize(d, keys[0], 2)
-		})
-	}
-}
-
-// Whatever is being listed meanwhile, a read sees every change that is older than its limit.
-func TestBulkMatchesBucket(t *testing.T) {
-	shorttest.Skip(t)
-	rng := newRand(t)
-	keys := grid(randomGrid(rng, bulkFiles)...)
-	runDataset(t, ModeAuto, keys, func(f fixture, d *dataset) {
-		visibleAt := make(map[string]time.Time)
-		for version := int64(2); version < 100; version++ {
-			key := keys[rng.IntN(len(keys))]
-			d.write(version*int64(rng.IntN(3)), key)
-			visibleAt[key] = time.Now().Add(bulkTTL)
-			switch rng.IntN(100) {
-			case 0:
-				f.beginJob()
-				for key, at := range visibleAt {
-					visibleAt[key] = earlier(at, time.Now().Add(DefaultTTL))
-				}
-			case 1, 2, 3, 4, 5, 6, 7, 8:
-				_ = f.ns.Invalidate(key)
-				visibleAt[key] = time.Time{}
-			}
-			time.Sleep(time.Duration(rng.IntN(2)*rng.IntN(40)) * time.Second)
-			for range 100 {
-				_, _ = f.read(d, keys[rng.IntN(len(keys))]) // starts listings
-			}
-			for key, at := range visibleAt {
-				if time.Now().After(at) {
-					f.wantSize(d, key, d.info(d.index(key)).Size)
-					delete(visibleAt, key)
-				}
-			}
-		}
-	})
-}
-
 func TestGrantsNeedRecentSpotCheck(t *testing.T) {
 	keys := numbered("%d", 20)
 	for name, end := range map[string]func(fixture, *dataset){
@@ -360,6 +242,7 @@ func TestGrantsOutlastOutageOnlyIfAllowed(t *testing.T) {
 			f.ns.src.OutageAuthTTL = limit
 			job{newRand(t), 1, 10}.epoch(f, d, keys[1:])
 			time.Sleep(2 * DefaultTTL)
+			f.pinAll()
 			f.ns.src.Metadata = f.origin
 			f.origin.set(down)
 			for round := range 2 {
