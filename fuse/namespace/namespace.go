@@ -267,6 +267,7 @@ func (ns *Namespace) Lookup(ctx context.Context, parent uint64, name string) (En
 	}
 	r, err := ns.lookup(ctx, d, name)
 	if err == nil {
+		ns.renewer.fetched(r)
 		err = ns.src.reveal(ctx, stateOf(d), r)
 	}
 	if err != nil {

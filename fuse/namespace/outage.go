@@ -1,6 +1,7 @@
 package namespace
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"time"
@@ -64,6 +65,32 @@ func (s *source) resultUsableInOutage(r result) bool {
 		return s.maxAge.serveStale && remaining(verified, s.MaxStale) >= 0
 	}
 	return s.usableInOutage(verified, r.dir.Prefix, string(v.Name))
+}
+
+// An outageWatch asks for a probe of the origin just before used metadata expires without a renewal. A node that sends
+// no request would otherwise notice an outage too late to keep that metadata. It watches only two records.
+type outageWatch struct {
+	first, last ref // of the uses since the last probe
+	probedAt    time.Time
+}
+
+func (w *outageWatch) add(r ref) {
+	w.first = cmp.Or(w.first, r)
+	w.last = r
+}
+
+// needsProbe reports whether to probe the origin now.
+func (w *outageWatch) needsProbe(ttl time.Duration) bool {
+	isDue := func(r ref) bool { return time.Since(r.dir.Verified(r.index)) >= ttl*7/8 }
+	if w.first.dir == nil || !isDue(w.first) || time.Since(w.probedAt) < ttl/4 {
+		return false
+	}
+	w.probedAt = time.Now()
+	w.first = w.last
+	if isDue(w.last) {
+		w.first = ref{}
+	}
+	return true
 }
 
 // withFallback returns the result of revalidate, or false if the origin is down and usable then

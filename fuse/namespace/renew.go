@@ -61,6 +61,7 @@ type renewer struct {
 	paid      map[*renewal]struct{} // the pages that can pay for a renewal
 	files     map[ref]*renewal
 	lastLarge *renewal // the page of the large file that was opened last
+	watch     outageWatch
 	isRunning bool     // the goroutine of run
 }
 
@@ -91,6 +92,7 @@ func (w *renewer) hit(r result) {
 	page := stateOf(r.dir).pageOf(r.view().Name)
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	w.watch.add(r.ref)
 	isPolled := page != nil && page.lastUse == r.ref // a HEAD is cheaper for that
 	if page == nil || isPolled {
 		w.earn(w.renewalOf(r.ref), 1, maxSavedRenewals)
@@ -98,6 +100,17 @@ func (w *renewer) hit(r result) {
 	}
 	page.lastUse = r.ref
 	w.earn(page, 1, maxSavedRenewals*page.price)
+}
+
+// fetched records that a lookup has needed a request for a record.
+func (w *renewer) fetched(r result) {
+	if r.missing() || !w.isEnabled() {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.watch.add(r.ref)
+	w.ensureRunning()
 }
 
 // opened records the open of a file. A job that reads shards opens few files, but saves many requests with each.
@@ -129,6 +142,7 @@ func (w *renewer) renewalOf(file ref) *renewal {
 
 // earn adds credit to r, which may be nil, up to a limit. w.mu must be held.
 func (w *renewer) earn(r *renewal, credit, limit int) {
+	w.ensureRunning()
 	if r == nil {
 		return
 	}
@@ -136,6 +150,10 @@ func (w *renewer) earn(r *renewal, credit, limit int) {
 	if r.file.dir == nil && r.credit >= r.price {
 		w.paid[r] = struct{}{}
 	}
+}
+
+// ensureRunning starts run if necessary. w.mu must be held.
+func (w *renewer) ensureRunning() {
 	if !w.isRunning {
 		w.isRunning = true
 		w.src.tasks.Go(w.run)
@@ -187,12 +205,17 @@ func (w *renewer) run() {
 		isInUse := time.Since(time.Unix(0, w.usedAt.Load())) < w.period() || w.src.HasOpenFiles()
 		isDown := w.src.originDown()
 		w.mu.Lock()
-		w.isRunning = isInUse && (len(w.paid)+len(w.files) > 0 || w.lastLarge != nil)
-		goesOn := w.isRunning
-		if goesOn && !isDown {
+		renews := isInUse && (len(w.paid)+len(w.files) > 0 || w.lastLarge != nil)
+		if renews && !isDown {
 			w.startDue()
 		}
+		needsProbe := w.watch.needsProbe(w.src.maxAge.file)
+		w.isRunning = renews || w.watch.first.dir != nil
+		goesOn := w.isRunning
 		w.mu.Unlock()
+		if needsProbe {
+			w.src.Origin.Probe()
+		}
 		if !goesOn {
 			return
 		}

@@ -169,3 +169,17 @@ func TestPlannedFileIsAuthorizedAhead(t *testing.T) {
 		}
 	})
 }
+
+func TestOutageIsNoticedWhileAJobPauses(t *testing.T) {
+	for upFor, survives := range map[time.Duration]bool{0: true, testTTL * 3 / 4: true, testTTL: false} {
+		run(t, ModeAuto, []string{"latest"}, func(f fixture) {
+			f.lookup(RootID, "latest")
+			time.Sleep(upFor)
+			f.origin.set(down)
+			time.Sleep(10 * testTTL)
+			if _, err := f.ns.Lookup(f.Context(), RootID, "latest"); (err == nil) != survives {
+				f.Errorf("an outage that began %v after the last use: %v", upFor, err)
+			}
+		})
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"os/exec"
+	"syscall"
 	"testing"
 	"time"
 
@@ -16,8 +17,8 @@ import (
 	"github.com/shardwell/shardwell/internal/mount"
 )
 
-// SEMANTICS F11: With `--consistency auto`, a new read-only mount or Pod sees every change that was made before it
-// started, except for changes to the samples of a large dataset.
+// SEMANTICS F11: A new read-only mount or Pod sees every change that was made before it started, except that a listing
+// of over 1,000 names can be 60 s old.
 func TestNewMountLoadsTheReplacedModel(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
@@ -36,32 +37,64 @@ func TestNewMountLoadsTheReplacedModel(t *testing.T) {
 	}
 }
 
-// SEMANTICS F12: A job never opens a file or lists a directory with metadata that had expired before the job or its
-// mount started. For this purpose, the samples of a large dataset expire after 60 s too.
-func TestNewJobDoesNotResumeFromOldPointerInOutage(t *testing.T) {
+func TestOutageKeepsOnlyWhatWasValidForEveryProcess(t *testing.T) {
 	shorttest.Skip(t)
 	t.Parallel()
 	needMounts(t)
-	files := map[string][]byte{"latest": []byte("100")}
+	files := map[string][]byte{"run/latest": []byte("100"), "data/shard": []byte("samples")}
 	front := httptest.NewServer(proxyTo(t, newOrigin(t, files)))
 	defer front.Close()
-	dir := startCluster(t, front.URL, 1, shortTimers)[0].mountWith(t, "s3://data/", map[string]string{"consistency": "ttl=1s"})
-	runningJob := func() {
-		mustRead(t, dir, files)
-		if names, err := namesIn(dir); len(names) != 1 {
-			t.Errorf("the running job lists %q, %v", names, err)
+	const ttl = 2 * time.Second
+	dir := startCluster(t, front.URL, 1, shortTimers)[0].mountWith(t, "s3://data/", map[string]string{"consistency": "ttl=2s"})
+	mustRead(t, dir, map[string][]byte{"run/latest": files["run/latest"]})
+	time.Sleep(ttl + time.Second)
+	commands := [][]string{{"ls", dir + "/data"}, {"cat", dir + "/data/shard"}}
+	runAll := func() {
+		for _, command := range commands {
+			if out, err := exec.Command(command[0], command[1]).CombinedOutput(); err != nil {
+				t.Errorf("%s: %s", command, out)
+			}
 		}
 	}
-	runningJob()
+	runAll()
 	front.Close()
-	time.Sleep(2 * time.Second)
-	runningJob()
-	for _, command := range [][]string{{"cat", dir + "/latest"}, {"ls", dir}} {
-		if out, err := exec.Command(command[0], command[1]).CombinedOutput(); err == nil {
-			t.Errorf("a new %s printed %q", command[0], out)
+	time.Sleep(2 * ttl)
+	runAll()
+	if _, err := openFile(dir + "/run/latest"); !errors.Is(err, syscall.EIO) {
+		t.Errorf("a file that had expired before the outage: %v, want EIO", err)
+	}
+}
+
+func TestSavesShowOnReadOnlyMountsWithinASecond(t *testing.T) {
+	t.Parallel()
+	needMounts(t)
+	o := newOrigin(t, map[string][]byte{"run/latest": []byte("0")})
+	nodes := startCluster(t, o.URL(), 2, func(_ int, cfg *config.Config) { cfg.Consistency = config.Default().Consistency })
+	writer := nodes[0].mountWith(t, "s3://data/run", map[string]string{"writable": "true"})
+	reader := nodes[1].mountOn(t, "s3://data/run")
+	write := func(name, text string) error { return os.WriteFile(writer+name, []byte(text), 0o644) }
+	tree := func(root string) string {
+		out, _ := exec.Command("sh", "-c", `cd "$0" && find . -type d | sort && grep -r . . | sort`, root).CombinedOutput()
+		return string(out)
+	}
+	for i, change := range []func() error{
+		func() error { return errors.Join(write("/latest", "1"), os.Mkdir(writer+"/a", 0o755), write("/a/model", "1")) },
+		func() error { return errors.Join(os.Mkdir(writer+"/b", 0o755), write("/b/model", "2"), write("/tmp", "2")) },
+		func() error {
+			return errors.Join(os.Rename(writer+"/tmp", writer+"/latest"), os.Rename(writer+"/a", writer+"/old"),
+				os.Rename(writer+"/b", writer+"/a"))
+		},
+		func() error { return errors.Join(os.RemoveAll(writer+"/old"), os.Remove(writer+"/latest")) },
+	} {
+		tree(reader)
+		if err := change(); err != nil {
+			t.Fatal(err)
+		}
+		time.Sleep(time.Second)
+		if got, want := tree(reader), tree(writer); got != want {
+			t.Errorf("after change %d, the reader sees\n%s\nwant\n%s", i, got, want)
 		}
 	}
-	runningJob()
 }
 
 func TestLinksThatLeaveTheOriginFailInsteadOfVanishing(t *testing.T) {

@@ -46,7 +46,7 @@ func (s *OriginState) AwaitOutage(ctx context.Context) bool {
 		if backoff.SleepOrWake(ctx, s.Delay, s.nextOutage()) != nil {
 			return false
 		}
-		s.probe()
+		s.Probe()
 	}
 	return true
 }
@@ -60,7 +60,8 @@ func (s *OriginState) nextOutage() <-chan struct{} {
 	return s.begun
 }
 
-func (s *OriginState) probe() {
+// Probe implements [objstore.OriginState].
+func (s *OriginState) Probe() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.since.IsZero() && s.Failing() {

@@ -85,8 +85,20 @@ func (s *bucketHealth) setPhase(next Phase) {
 func (h *Health) suspect(b objstore.Bucket) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	s := h.use(b)
-	if s.inquiry != nil || h.ctx.Err() != nil || time.Since(s.answeredAt) < h.timers.probeInterval() {
+	if s := h.use(b); time.Since(s.answeredAt) >= h.timers.probeInterval() {
+		h.startInquiry(s)
+	}
+}
+
+func (b bucketState) Probe() {
+	b.h.mu.Lock()
+	defer b.h.mu.Unlock()
+	b.h.startInquiry(b.h.use(b.bucket))
+}
+
+// startInquiry starts an inquiry, unless one is running. The caller holds h.mu.
+func (h *Health) startInquiry(s *bucketHealth) {
+	if s.inquiry != nil || h.ctx.Err() != nil {
 		return
 	}
 	ctx, cancel := context.WithCancel(h.ctx)

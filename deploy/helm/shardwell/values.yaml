@@ -66,8 +66,8 @@ config:
   outageAuthTtl: 0s
   # maxOriginRate: 2Gi
   # consistency: auto
-  # Ask the origin about every small file that a volume opens, so that any revocation takes effect within a minute.
-  # strictAuth: true
+  # If policies go by directory, this saves a request for each small file that a volume with its own credentials opens.
+  # strictAuth: false
   # A host directory for files that are being written, created if needed.
   # stagingDir: /nvme1/staging
 
