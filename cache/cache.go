@@ -156,6 +156,7 @@ type Cache struct {
 	traffic       trafficTable
 	streamed      streamedSet
 	streamedSmall streamedSet // separate, so that millions of small files do not displace the shards
+	wholes        wholeReads
 	stats         Stats
 	loading       *semaphore.Weighted // buffers into which views read blocks; see maxLoading
 
@@ -207,6 +208,10 @@ func New(cfg Config) (*Cache, error) {
 	c := &Cache{cfg: cfg, objects: make(map[chunk.ObjectID]*object), traffic: newTrafficTable()}
 	c.pages = newPageStore(cfg.Arena, cfg.Memory, &c.stats.MemoryBlocks)
 	c.sched = newScheduler(cfg.Geometry, cfg.Arena.Buffers())
+	c.wholes.fetches = make(map[chunk.ObjectID]*wholeFetch)
+	if adapter, ok := cfg.Disk.(interface{ whole() WholeTier }); ok {
+		c.wholes.tier = adapter.whole()
+	}
 	c.streamed.limit = streamedPerBuffer * cfg.Arena.Buffers()
 	c.streamedSmall.limit = c.streamed.limit
 	c.loading = semaphore.NewWeighted(c.maxLoading())

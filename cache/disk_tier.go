@@ -95,3 +95,9 @@ func (a tierAdapter[F]) Acquire(obj chunk.Object, id chunk.ObjectID, owned bool)
 }
 
 func (a tierAdapter[F]) Find(id chunk.ObjectID) (TierFile, error) { return a.tier.Find(id) }
+
+// whole returns the tier as a [WholeTier], or nil if it is none.
+func (a tierAdapter[F]) whole() WholeTier {
+	tier, _ := a.tier.(WholeTier)
+	return tier
+}

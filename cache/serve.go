@@ -20,20 +20,31 @@ func (c *Cache) ServeBlocks(ctx context.Context, req chunk.Request, send func(ch
 	if req.Span.Count == 0 || !whole.Contains(req.Span.First) || req.Span.Count > whole.End()-req.Span.First {
 		return fmt.Errorf("serve %s: %v are not within one chunk", req.Object.URI(), req.Span)
 	}
-	o, err := c.acquire(req.Object, req.ID)
-	if err == nil {
-		defer o.release()
-		if req.Priority < chunk.Bulk { // a move, or the copy of a save, is no sign that the data is needed
-			o.markRead()
-		}
-		err = o.serve(ctx, req, send)
-		if err == nil {
-			o.disk.releaseAhead(req.Span)
-		}
-	}
-	if err != nil {
+	if err := c.serve(ctx, req, send); err != nil {
 		return fmt.Errorf("serve %s: %w", req.Object.URI(), err)
 	}
+	return nil
+}
+
+func (c *Cache) serve(ctx context.Context, req chunk.Request, send func(chunk.BlockRef) error) error {
+	isRead := req.Priority < chunk.Bulk // a move, or the copy of a save, is no sign that the data is needed
+	if isRead {
+		if sent, err := c.serveWhole(ctx, req, send); sent {
+			return err
+		}
+	}
+	o, err := c.acquire(req.Object, req.ID)
+	if err != nil {
+		return err
+	}
+	defer o.release()
+	if isRead {
+		o.markRead()
+	}
+	if err := o.serve(ctx, req, send); err != nil {
+		return err
+	}
+	o.disk.releaseAhead(req.Span)
 	return nil
 }
 

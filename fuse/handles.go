@@ -39,6 +39,7 @@ type handle struct {
 	// on a writable mount, and only if there is an object.
 	isCurrent func() bool
 	whole     bool        // the file holds a model that is about to be loaded in full
+	isLazy    bool        // the first read opens the content, if that is necessary
 	buffered  bool        // must not become the first user of passthrough
 	moved     atomic.Bool // object has ceased to exist
 
@@ -46,11 +47,15 @@ type handle struct {
 	file  File
 	reads *prefetch.Reader
 	held  *heldObjects // nil unless file keeps the object open
+
+	content Content // instead of file; see read_whole.go
+	sent    int64   // bytes of content that reads have taken
 }
 
 func (h *handle) close() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	h.dropContent()
 	if h.file != nil {
 		h.reads.Close()
 		h.file.Close()
@@ -232,6 +237,7 @@ func (t *handleTable) tryRelease(fh uint64) bool {
 	if h.file != nil {
 		return false
 	}
+	h.dropContent()
 	t.remove(fh)
 	t.countPageCache(h)
 	t.stats.OpenFiles.Add(-1)
@@ -246,11 +252,13 @@ func (t *handleTable) open(ctx context.Context, h *handle) error {
 		h.close()
 		return fmt.Errorf("%w: %w", syscall.ENFILE, budget.ErrExhausted)
 	}
-	if err := t.load(h); err != nil {
-		t.memory.Release(handleBytes)
-		return err
+	if !h.isLazy {
+		if err := t.load(h); err != nil {
+			t.memory.Release(handleBytes)
+			return err
+		}
+		t.awaitModel(ctx, h)
 	}
-	t.awaitModel(ctx, h)
 	if err := t.add(h); err != nil {
 		t.release(h.FH)
 		return err

@@ -261,7 +261,10 @@ func TestHandOverKeepsMetadata(t *testing.T) {
 	endOutage := o.startOutage()
 	defer endOutage()
 	next.suspend(t)
-	last := resume(t, next.Session, func(c *Config) { c.Consistency.TTL = time.Nanosecond }).run()
+	last := resume(t, next.Session, func(c *Config) {
+		c.Consistency.TTL = time.Nanosecond
+		c.Pinned = func(string) bool { return true }
+	}).run()
 	for {
 		n, err = unix.Getdents(fd, buf)
 		if err != nil || n == 0 {

@@ -113,6 +113,9 @@ func (f *fileSystem) ReadData(ctx context.Context, in *gofuse.ReadIn, reply *ker
 	if h.key == "" { // the file was opened before the directory log was replaced
 		return 0, gofuse.Status(syscall.ESTALE)
 	}
+	if f.readWhole(ctx, h, in, reply) {
+		return 0, gofuse.OK // the reply is sent
+	}
 	n, err := f.read(ctx, h, in, reply.Alloc, reply.Send)
 	if err != nil {
 		return 0, f.errs.report(readErrno(err), err, "read", h.key)

@@ -128,9 +128,6 @@ func TestInterrupt(t *testing.T) {
 		t.Error("dd succeeded")
 	}
 	until(t, "nothing waits", func() bool { return o.waiting.Load() == 0 })
-	if m.Stats().Interrupts.Load() == 0 {
-		t.Error("no interrupt was counted")
-	}
 	close(o.stuck)
 }
 

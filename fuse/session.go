@@ -39,7 +39,8 @@ type Session struct {
 	readahead readahead
 	fs        mountedFS
 	reads     *readPath
-	directory *directory // nil unless the origin is one
+	wholes    WholeReader // Config.Data, or nil
+	directory *directory  // nil unless the origin is one
 	ownsState bool
 	accounts  *budget.Group
 	requests  *budget.Account // memory for requests in progress
@@ -72,6 +73,7 @@ func New(cfg Config) (*Session, error) {
 		started:   make(chan struct{}),
 		stopped:   make(chan struct{}),
 	}
+	s.wholes, _ = cfg.Data.(WholeReader)
 	s.cfg.Data = countedData{cfg.Data, &s.stats}
 	if !cfg.Bucket.Traits().ListsWhole { // otherwise the store answers from memory
 		s.cfg.Metadata = countedMetadata{cfg.Metadata, &s.stats}

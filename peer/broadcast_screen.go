@@ -4,6 +4,8 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"sync/atomic"
+	"time"
 
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -37,6 +39,9 @@ func (p *Peers) metadataRelay(q objstore.Query, name string, key Key, owners []s
 // redirect means yes. Any failure counts as no. If the screener did not cause the failure, the request to the owner
 // reports it again.
 func (f *fetch) screenedHot(ctx context.Context) bool {
+	if f.isSmall() && f.p.coldFiles.add() {
+		return false
+	}
 	obj := f.req.Object
 	m, ok := f.p.acquire(f.p.screener(objstore.BucketOf(obj), obj.Key, f.req.ID, f.owners[0]))
 	if !ok {
@@ -50,6 +55,30 @@ func (f *fetch) screenedHot(ctx context.Context) bool {
 	if !errors.As(err, new(*transfer.RedirectError)) {
 		return false
 	}
+	f.p.coldFiles.reset()
 	f.route.Confirm(int(f.req.Span.Count), 0)
 	return true
 }
+
+const (
+	// After minColdFiles small files that no other node wanted, a node is reading samples. Their owners are all
+	// different, so a screener would protect none of them.
+	minColdFiles = 32
+	// maxColdGap ends such a run. The first files of a new job are those that all its nodes read.
+	maxColdGap = time.Second
+)
+
+// A coldRun counts the small files that a node has requested in quick succession without finding a hot one. It is safe
+// for concurrent use.
+type coldRun struct{ files, lastAt atomic.Int64 }
+
+// add counts a file, and reports whether it may skip the screener.
+func (r *coldRun) add() bool {
+	now := time.Now().UnixNano()
+	if now-r.lastAt.Swap(now) > int64(maxColdGap) {
+		r.reset()
+	}
+	return r.files.Add(1) > minColdFiles
+}
+
+func (r *coldRun) reset() { r.files.Store(0) }

@@ -163,6 +163,9 @@ func (f *fetch) fromSource(ctx context.Context) (done bool, err error) {
 	return err == nil || isLocal(ctx, err), err
 }
 
+// isSmall reports whether the object has only one block, so that no other fetch of it is waiting.
+func (f *fetch) isSmall() bool { return f.req.Object.Size <= f.p.cfg.Geometry.BlockBytes }
+
 func (f *fetch) acknowledged() {
 	if f.onAck != nil {
 		f.onAck()
@@ -228,6 +231,7 @@ func (f *fetch) fromOwner(ctx context.Context, m Member) error {
 		f.route.Served()
 		return err
 	}
+	f.p.coldFiles.reset()
 	f.route.Confirm(int(f.req.Span.Count), redirect.RepeatedBlocks)
 	if err := f.fromRelays(ctx); err != errNoRelay {
 		return err
@@ -301,7 +305,8 @@ func (p *Peers) timedOutUnderLoad(ctx context.Context, err error, took time.Dura
 
 // attempt sends one request and reports whether it delivered a block.
 func (f *fetch) attempt(ctx context.Context, src source, span chunk.Span) (progressed bool, err error) {
-	req := transfer.Request{Request: f.req, Redirectable: src.redirectable, Acknowledge: f.onAck != nil,
+	req := transfer.Request{Request: f.req, Redirectable: src.redirectable,
+		Acknowledge:  f.onAck != nil && !f.isSmall(),
 		Unresponsive: f.p.health.Unresponsive(transfer.MaxUnresponsive)}
 	req.Span = span
 	req.Level = src.level

@@ -33,6 +33,7 @@ type monitor struct {
 	member  *health.Member
 	cancel  context.CancelCauseFunc
 	wg      sync.WaitGroup
+	starter *time.Timer // calls run; nil if that began at once
 
 	pace *slow.Request
 
@@ -49,17 +50,27 @@ func (p *Peers) startMonitor(
 	m := &monitor{p: p, latency: latency, src: src, req: req, member: p.health.Member(src.ID),
 		start: now, lastStep: now, cancel: cancel}
 	m.pace = p.detector.Begin(slow.Source{Member: src.target(), Upstream: src.upstream}, req)
-	m.wg.Go(func() {
+	m.wg.Add(1)
+	run := func() {
+		defer m.wg.Done()
 		if err := m.run(ctx); err != nil {
 			p.stats.Stragglers.Add(1)
 			cancel(err)
 		}
-	})
+	}
+	if req.Promoted == nil { // most such requests end before there is anything to watch
+		m.starter = time.AfterFunc(hedge.MinDelay, run)
+	} else {
+		go run()
+	}
 	return ctx, m
 }
 
 func (m *monitor) stop() {
 	m.cancel(nil)
+	if m.starter != nil && m.starter.Stop() {
+		m.wg.Done()
+	}
 	m.wg.Wait()
 	m.pace.End()
 }
@@ -109,7 +120,7 @@ func (m *monitor) step() {
 // run watches the request. It returns the reason to abandon it, or nil when ctx ends. If the request is promoted to
 // demand priority, run tells the member.
 func (m *monitor) run(ctx context.Context) error {
-	timer := time.NewTimer(hedge.MinDelay)
+	timer := time.NewTimer(hedge.MinDelay - time.Since(m.start))
 	defer timer.Stop()
 	var nextProbe time.Duration // since the start; probes become rarer as the request ages
 	for promoted := m.req.Promoted; ; {

@@ -24,17 +24,18 @@ const maxWitnesses = 3
 // objstore.MetadataSource, and returns chunk.ErrNotCached when this node should use the origin. It is
 // safe for concurrent use.
 type Peers struct {
-	cfg      Config
-	stats    Stats
-	health   *health.Table
-	detector *slow.Detector
-	calls    *connPool
-	routes   *objectRoutes
-	hints    *sentHints
-	holders  func(chunk.Request) []string // see SetHolders; may be nil
-	sourceOf func(chunk.Request) string   // see SetSource; may be nil
-	surveyed sync.Map                     // member IDs by chunk.ObjectID; see Survey
-	stoodIn  sync.Map                     // a time.Time by member ID; see StandsInFor
+	cfg       Config
+	stats     Stats
+	health    *health.Table
+	detector  *slow.Detector
+	calls     *connPool
+	routes    *objectRoutes
+	coldFiles coldRun
+	hints     *sentHints
+	holders   func(chunk.Request) []string // see SetHolders; may be nil
+	sourceOf  func(chunk.Request) string   // see SetSource; may be nil
+	surveyed  sync.Map                     // member IDs by chunk.ObjectID; see Survey
+	stoodIn   sync.Map                     // a time.Time by member ID; see StandsInFor
 
 	downloaders *downloaders
 

@@ -1,6 +1,10 @@
 package disk
 
-import "github.com/shardwell/shardwell/objstore/chunk"
+import (
+	"encoding/binary"
+
+	"github.com/shardwell/shardwell/objstore/chunk"
+)
 
 // maxInlineBytes is the size of the largest object that is stored in its sidecar. Mounts do not use
 // passthrough up to this size, so such an object needs no data file of its own.
@@ -36,4 +40,10 @@ func (l layout) statData(data FSFile, meta FileStat) (FileStat, error) {
 		return FileStat{Size: meta.Size - l.data, Inode: meta.Inode}, nil
 	}
 	return data.Stat()
+}
+
+// inlineBlock returns the block in the content of a sidecar with inline data, or false if it is absent or damaged.
+func inlineBlock(sidecar []byte, l layout) (chunk.Block, bool) {
+	b := chunk.Block{Data: sidecar[l.data:l.end], CRC: binary.LittleEndian.Uint32(sidecar[l.sums:])}
+	return b, sidecar[l.bits]&1 != 0 && b.CRC != 0 && chunk.Checksum(b.Data) == b.CRC
 }

@@ -69,6 +69,9 @@ type Config struct {
 	LockWaits *budget.Account // memory for the requests that may wait for a file lock
 	Lookups   Lookups
 
+	// TryRead, if set, answers a read without blocking, and reports whether it did. It may only call [ReadReply.Send].
+	TryRead func(*gofuse.ReadIn, *ReadReply) bool
+
 	// HoldsKilled, if set, lets a FLUSH request outlast [ExitGrace] although its caller was killed. It receives the
 	// request's node and start time, and reports whether the request is making progress. The grace period starts only
 	// when it returns false. HoldsKilled must not block.

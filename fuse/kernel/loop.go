@@ -184,6 +184,10 @@ func (c *Conn) serveInline(req []byte) (served bool) {
 			return false
 		}
 		_ = c.replyFixed(h.Unique, 0, bytesOf(&out))
+	case opRead:
+		if c.cfg.TryRead == nil || !c.cfg.TryRead(as[gofuse.ReadIn](req), &ReadReply{conn: c, unique: h.Unique}) {
+			return false
+		}
 	case opRelease:
 		if !c.cfg.FS.TryRelease(as[gofuse.ReleaseIn](req)) {
 			return false

@@ -62,7 +62,7 @@ type renewer struct {
 	files     map[ref]*renewal
 	lastLarge *renewal // the page of the large file that was opened last
 	watch     outageWatch
-	isRunning bool     // the goroutine of run
+	isRunning bool // the goroutine of run
 }
 
 func newRenewer(src *source) *renewer {

@@ -16,6 +16,9 @@ func (r *Reader) recordWait(off int64, since time.Time) {
 	if r.closed || !r.speculates() {
 		return
 	}
+	if r.size <= streamBytes {
+		r.group.smallWaitAt.Store(time.Now().UnixNano())
+	}
 	c := r.conditions()
 	w := wait{start: since, end: time.Now(), afterSeek: r.noteWait(off), fullLink: c.Full, firstInFile: !r.waited}
 	r.meter.Wait(w.start, w.end, c)
@@ -83,6 +86,26 @@ func (r *Reader) count(w wait, c chunk.Conditions) {
 		g.hint(g.context(), &o.hints, r.speculator, o.nextRange(r.size), chunk.Bulk)
 	}
 }
+
+// coldTime is how long after a wait for a small file further ones are expected.
+const coldTime = 10 * time.Second
+
+// WaitsForSmallFiles reports whether small files have recently come from the origin. They should then be read through a
+// [Reader], which counts their waits.
+func (g *Group) WaitsForSmallFiles() bool {
+	return time.Since(time.Unix(0, g.smallWaitAt.Load())) < coldTime
+}
+
+// ReadWhole records that a small file was read without a [Reader].
+func (g *Group) ReadWhole(key string, wasCached bool) {
+	g.noteConfig(key)
+	if !wasCached {
+		g.smallWaitAt.Store(time.Now().UnixNano())
+	}
+}
+
+// Predicts reports whether reads may start the prefetch of other files.
+func (g *Group) Predicts() bool { return g.Bytes > 0 && g.Mode() != Random }
 
 // WaitedForOpen records that the open of a file has waited for the origin's metadata or permission. If the file is small
 // and in a plan, the plan then runs two more files ahead.

@@ -68,9 +68,8 @@ func TestNodeCannotReadTenantData(t *testing.T) {
 }
 
 // SEMANTICS T1: A mount with its own credentials returns an object's data, cached or not, only if the origin has
-// allowed those credentials to read that version. Permission to list the object is not sufficient. For an object over
-// 1 MiB, the approval lasts for `--auth-ttl` (default 60 s), after which `open` asks again. For smaller objects, see
-// T3.
+// allowed those credentials to read that version. Permission to list the object is not sufficient. The approval lasts for
+// `--auth-ttl` (default 60 s), after which `open` asks again.
 func TestRevokedPermission(t *testing.T) {
 	t.Parallel()
 	needMounts(t)

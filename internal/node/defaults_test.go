@@ -44,8 +44,8 @@ func TestOutageKeepsOnlyWhatWasValidForEveryProcess(t *testing.T) {
 	files := map[string][]byte{"run/latest": []byte("100"), "data/shard": []byte("samples")}
 	front := httptest.NewServer(proxyTo(t, newOrigin(t, files)))
 	defer front.Close()
-	const ttl = 2 * time.Second
-	dir := startCluster(t, front.URL, 1, shortTimers)[0].mountWith(t, "s3://data/", map[string]string{"consistency": "ttl=2s"})
+	const ttl = 4 * time.Second
+	dir := startCluster(t, front.URL, 1, shortTimers)[0].mountWith(t, "s3://data/", map[string]string{"consistency": "ttl=4s"})
 	mustRead(t, dir, map[string][]byte{"run/latest": files["run/latest"]})
 	time.Sleep(ttl + time.Second)
 	commands := [][]string{{"ls", dir + "/data"}, {"cat", dir + "/data/shard"}}

@@ -48,6 +48,7 @@ func diskTier(disks *disk.Set) cache.Tier {
 	if len(disks.Dirs()) == 0 {
 		return nil
 	}
+	var _ cache.WholeTier = disks
 	return cache.TierOf(disks)
 }
 

@@ -32,6 +32,17 @@ func samples(prefix string, count int) map[string][]byte {
 	return files
 }
 
+// newRememberedTenants is like newTenants, with --strict-auth=false.
+func newRememberedTenants(t *testing.T, files map[string][]byte, count int, change func(int, *config.Config)) *tenants {
+	t.Helper()
+	return newTenants(t, files, count, func(i int, cfg *config.Config) {
+		cfg.StrictAuth = false
+		if change != nil {
+			change(i, cfg)
+		}
+	})
+}
+
 // epoch reads files, and returns the origin's requests by kind since the last call. It omits denied requests,
 // because a spot check can draw a forbidden file, and a denied HEAD is followed by a GET of one byte.
 func (w *tenants) epoch(t *testing.T, dir string, files map[string][]byte) (counts [objstore.NumOps]int) {
@@ -104,7 +115,7 @@ func TestSpotCheckRevokesGrantsOnAllNodes(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
 	files := samples("s", 100)
-	w := newTenants(t, files, 2, func(i int, cfg *config.Config) {
+	w := newRememberedTenants(t, files, 2, func(i int, cfg *config.Config) {
 		if i == 0 {
 			cfg.AuthTTL = config.Duration(time.Second)
 		}
@@ -137,7 +148,7 @@ func TestRefreshCoversEveryEndpoint(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
 	files := samples("s", 40)
-	w := newTenants(t, nil, 2, nil)
+	w := newRememberedTenants(t, nil, 2, nil)
 	w.Guard = objstoretest.NewGuard("data", proxyTo(t, newOrigin(t, files)))
 	own := httptest.NewServer(w.Guard)
 	t.Cleanup(own.Close)
@@ -169,7 +180,7 @@ func TestMissingKeyCostsNeighborsNothing(t *testing.T) {
 	t.Parallel()
 	needMounts(t)
 	files := samples("d/s", 100)
-	w := newTenants(t, files, 1, func(_ int, cfg *config.Config) {
+	w := newRememberedTenants(t, files, 1, func(_ int, cfg *config.Config) {
 		cfg.Consistency = config.Consistency{Mode: config.ConsistencyImmutable}
 	})
 	w.user("alice", nil)
@@ -202,7 +213,7 @@ func TestOutageDoesNotUndoRefusal(t *testing.T) {
 			files := maps.Clone(small)
 			files["large"] = randomBytes(2<<20, 1)
 			proxies, useProxy := withProxies(t, 1)
-			w := newTenants(t, files, 1, func(i int, cfg *config.Config) {
+			w := newRememberedTenants(t, files, 1, func(i int, cfg *config.Config) {
 				useProxy(i, cfg)
 				shortTimers(i, cfg)
 				cfg.AuthTTL = config.Duration(time.Second)
@@ -232,5 +243,23 @@ func TestOutageDoesNotUndoRefusal(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+func TestRevokedSmallFilesAreRefusedByDefault(t *testing.T) {
+	t.Parallel()
+	needMounts(t)
+	files := samples("d/s", 100)
+	const ttl = time.Second
+	w := newTenants(t, files, 2, func(_ int, cfg *config.Config) { cfg.AuthTTL = config.Duration(ttl) })
+	w.user("alice", nil)
+	dir := w.mount(t, 0, "alice", "s3://data/")
+	w.epoch(t, dir, files)
+	w.epoch(t, dir, files)
+	isRevoked := func(key string) bool { return strings.HasSuffix(key, "7") }
+	w.user("alice", func(_ objstore.Op, key string) bool { return !isRevoked(key) })
+	time.Sleep(ttl)
+	if refused := countRefused(dir, files); refused != 10 {
+		t.Errorf("%d files are refused, want 10", refused)
 	}
 }

@@ -75,6 +75,7 @@ func TestTenantReadsDuringOutageOnlyIfAllowed(t *testing.T) {
 			w := newTenants(t, files, 2, func(i int, cfg *config.Config) {
 				useProxy(i, cfg)
 				shortTimers(i, cfg)
+				cfg.Consistency.TTL = time.Hour
 				cfg.AuthTTL = config.Duration(time.Second)
 				cfg.OutageAuthTTL = config.Duration(ttl)
 			})

@@ -121,9 +121,8 @@ func namesIn(dir string) (found []string, err error) {
 }
 
 // SEMANTICS T1: A mount with its own credentials returns an object's data, cached or not, only if the origin has
-// allowed those credentials to read that version. Permission to list the object is not sufficient. For an object over
-// 1 MiB, the approval lasts for `--auth-ttl` (default 60 s), after which `open` asks again. For smaller objects, see
-// T3.
+// allowed those credentials to read that version. Permission to list the object is not sufficient. The approval lasts for
+// `--auth-ttl` (default 60 s), after which `open` asks again.
 //
 // SEMANTICS T2: A mount never reveals names or sizes that its credentials may not list, even if a mount with
 // different credentials has cached the listing.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 
 	"github.com/shardwell/shardwell/cache"
 	"github.com/shardwell/shardwell/fuse"
@@ -95,6 +96,20 @@ func (d nodeData) open(obj chunk.Object) (*cache.File, error) {
 	}
 	f.MarkRead()
 	return f, nil
+}
+
+var _ fuse.WholeReader = nodeData{}
+
+func (d nodeData) ReadWhole(ctx context.Context, obj chunk.Object, bytes, requests *atomic.Int64) fuse.Content {
+	if d.unshared.Match(obj.Key) {
+		return nil
+	}
+	access := chunk.Access{Identity: d.principal.Identity()}
+	req := chunk.Request{Object: obj, Access: access, Cost: bytes, Requests: requests}
+	if whole := d.cache.ReadWhole(ctx, req); whole != nil {
+		return whole
+	}
+	return nil
 }
 
 func (d nodeData) Open(obj chunk.Object) (fuse.File, error) {

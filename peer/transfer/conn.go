@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"sync"
 	"syscall"
 	"time"
 
@@ -69,12 +70,20 @@ func (c *serverConn) Write(p []byte) (int, error) {
 	return c.w.Write(p)
 }
 
-// coalesce calls send and holds back its writes, so that they go out together with the next fileFrame. Otherwise
+// heldBuffers has buffers for [serverConn.coalesce].
+var heldBuffers = sync.Pool{New: func() any { return new(make([]byte, 0, 4<<10)) }}
+
+// coalesce calls send and holds back its writes, so that they go out at its end or with the next fileFrame. Otherwise
 // net/http would flush the response header separately, which costs a small file another packet and another wakeup of
 // the receiver.
 func (c *serverConn) coalesce(send func() error) error {
-	c.held = []byte{}
+	buf := heldBuffers.Get().(*[]byte)
+	defer heldBuffers.Put(buf)
+	c.held = (*buf)[:0]
 	err := send()
+	if cap(c.held) > cap(*buf) {
+		*buf = c.held
+	}
 	if err == nil && len(c.held) > 0 {
 		_, err = c.w.Write(c.held)
 	}

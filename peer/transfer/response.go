@@ -176,6 +176,13 @@ func (r *response) sendFrame(p chunk.BlockRef) error {
 
 // sendData writes and flushes one frame.
 func (r *response) sendData(head, data []byte) error {
+	if r.conn == nil || r.size > r.server.cfg.Geometry.BlockBytes {
+		return r.writeData(head, data)
+	}
+	return r.conn.coalesce(func() error { return errors.Join(r.writeData(head, data), r.rc.Flush()) })
+}
+
+func (r *response) writeData(head, data []byte) error {
 	if _, err := r.w.Write(head); err != nil {
 		return err
 	}
