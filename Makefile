@@ -416,6 +416,17 @@ bench-compare: e2e-setup ## The headline measures against BASE=COMMIT; MEASURE=r
 	$(E2E_GO) -C e2e run ./bench -rounds 3 -run '(?i)^compare$(subst _,,$(MEASURE))' \
 		-base $(abspath $(BASE_BIN)) $(COMPARE_FLAGS) $(BENCH_FLAGS)
 
+BENCHSTAT := go run golang.org/x/perf/cmd/benchstat@v0.0.0-20260929162123-406019bb8b68
+READ_BENCHMARKS := -run '^$$' -bench 'Read|Cold|Stat|SmallObjects|FetchOver' -count 6 -p 1 \
+	./cache ./cache/disk ./fuse ./peer/transfer
+
+bench-go: ## The Go benchmarks of the read path against BASE=COMMIT
+	rm -rf $(BUILDS)/go && mkdir -p $(BUILDS)/go/src
+	git archive $(BASE_HASH) | tar -x -C $(BUILDS)/go/src
+	$(call own_go,$(BUILDS)/go/src) test -buildvcs=false $(READ_BENCHMARKS) >$(BUILDS)/go/base
+	go test $(READ_BENCHMARKS) >$(BUILDS)/go/head
+	cd $(BUILDS)/go && $(BENCHSTAT) base head
+
 bench-scale: e2e-setup ## Large clusters in virtual time, then real ones; NODES=N, MEASURE=shrink (needs 10 GiB of memory)
 	go test -C internal/simulation -tags simulation -timeout 120m -run 'TestScale/$(MEASURE)' \
 		-nodes $(or $(NODES),0) $(SCALE_FLAGS)

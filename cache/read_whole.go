@@ -64,9 +64,9 @@ type wholeReads struct {
 
 // A wholeFetch lets simultaneous readers share one request.
 type wholeFetch struct {
-	done     chan struct{}
-	isShared bool  // guarded by wholeReads.mu
-	result   Whole // without data after a failure
+	done   chan struct{}
+	joined int   // readers; guarded by wholeReads.mu
+	result Whole // without data after a failure
 }
 
 // newWhole returns a Whole with an empty buffer, or nil if obj needs a File. That is also the case if the object is open
@@ -127,7 +127,7 @@ func (w *Whole) fetchOnce(ctx context.Context, req chunk.Request) {
 	reads := &w.c.wholes
 	reads.mu.Lock()
 	if running := reads.fetches[req.ID]; running != nil {
-		running.isShared = true
+		running.joined++
 		reads.mu.Unlock()
 		w.join(ctx, running)
 		return
@@ -145,7 +145,7 @@ func (w *Whole) fetchOnce(ctx context.Context, req chunk.Request) {
 	reads.mu.Lock()
 	delete(reads.fetches, req.ID)
 	reads.mu.Unlock()
-	if own.isShared {
+	if own.joined > 0 {
 		own.result.block.Data = bytes.Clone(w.block.Data)
 		own.result.source = w.source
 	}

@@ -99,3 +99,25 @@ func TestScreenerKeepsReadersFromTheOwner(t *testing.T) {
 		c.wantCopies(1, 1)
 	})
 }
+
+func TestOnlyARunOfColdFilesSkipsTheScreener(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var run coldRun
+		screened := func(files int, pause time.Duration) (n int) {
+			for range files {
+				time.Sleep(pause)
+				if !run.add() {
+					n++
+				}
+			}
+			return n
+		}
+		if got := screened(1000, time.Millisecond); got != minColdFiles {
+			t.Errorf("%d samples were screened, want %d", got, minColdFiles)
+		}
+		run.reset()
+		if screened(1, 0) != 1 || screened(100, 2*maxColdGap) != 100 {
+			t.Error("a file after a hot one, or after a pause, was not screened")
+		}
+	})
+}

@@ -41,7 +41,7 @@ type serverConn struct {
 	accepted  time.Time
 	slot      *connlimit.Slot
 	release   func() // frees slot; idempotent
-	held      []byte // if not nil, collects writes; see coalesce
+	held      []byte // if not nil, collects writes; see hold
 }
 
 type connKey struct{}
@@ -70,25 +70,24 @@ func (c *serverConn) Write(p []byte) (int, error) {
 	return c.w.Write(p)
 }
 
-// heldBuffers has buffers for [serverConn.coalesce].
+// heldBuffers has buffers for [serverConn.hold].
 var heldBuffers = sync.Pool{New: func() any { return new(make([]byte, 0, 4<<10)) }}
 
-// coalesce calls send and holds back its writes, so that they go out at its end or with the next fileFrame. Otherwise
-// net/http would flush the response header separately, which costs a small file another packet and another wakeup of
-// the receiver.
-func (c *serverConn) coalesce(send func() error) error {
+// hold holds back writes, so that they go out together with the next fileFrame, or when the caller calls release.
+// Otherwise net/http would flush the response header separately, which costs a small file another packet and another
+// wakeup of the receiver.
+func (c *serverConn) hold() (release func() error) {
 	buf := heldBuffers.Get().(*[]byte)
-	defer heldBuffers.Put(buf)
 	c.held = (*buf)[:0]
-	err := send()
-	if cap(c.held) > cap(*buf) {
-		*buf = c.held
+	return func() (err error) {
+		defer heldBuffers.Put(buf)
+		if len(c.held) > 0 {
+			_, err = c.w.Write(c.held)
+			*buf = c.held
+		}
+		c.held = nil
+		return err
 	}
-	if err == nil && len(c.held) > 0 {
-		_, err = c.w.Write(c.held)
-	}
-	c.held = nil
-	return err
 }
 
 func (c *serverConn) Close() error {

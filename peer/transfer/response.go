@@ -1,6 +1,7 @@
 package transfer
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -16,8 +17,9 @@ type response struct {
 	server    *Server
 	w         http.ResponseWriter
 	rc        *http.ResponseController
-	conn      *serverConn // nil unless a Port admitted the connection
-	plaintext bool        // see prepareResponse
+	conn      *serverConn  // nil unless a Port admitted the connection
+	release   func() error // of conn.hold; see flushHeld
+	plaintext bool         // see prepareResponse
 
 	target    string // request path
 	holder    string // see ServerConfig.Delegate
@@ -176,13 +178,9 @@ func (r *response) sendFrame(p chunk.BlockRef) error {
 
 // sendData writes and flushes one frame.
 func (r *response) sendData(head, data []byte) error {
-	if r.conn == nil || r.size > r.server.cfg.Geometry.BlockBytes {
-		return r.writeData(head, data)
+	if r.conn != nil && r.size <= r.server.cfg.Geometry.BlockBytes {
+		r.release = r.conn.hold()
 	}
-	return r.conn.coalesce(func() error { return errors.Join(r.writeData(head, data), r.rc.Flush()) })
-}
-
-func (r *response) writeData(head, data []byte) error {
 	if _, err := r.w.Write(head); err != nil {
 		return err
 	}
@@ -209,5 +207,14 @@ func (r *response) sendFile() error {
 	if r.conn == nil || r.span.Count > 1 {
 		return send()
 	}
-	return r.conn.coalesce(send)
+	release := r.conn.hold()
+	return cmp.Or(send(), release())
+}
+
+// flushHeld sends a small object that sendData has held back. The client notices a failure.
+func (r *response) flushHeld() {
+	if r.release != nil {
+		_ = r.rc.Flush()
+		_ = r.release()
+	}
 }
