@@ -160,7 +160,7 @@ func (p *prober) findForms(ctx context.Context) (Capabilities, error) {
 func (p *prober) opening(ctx context.Context, w Publisher) error {
 	text := rand.Text() + rand.Text() // a directory origin may derive versions from the size
 	content := io.NewSectionReader(strings.NewReader(text), 0, int64(len(text)))
-	info, err := w.Put(ctx, p.newKey(), content, "")
+	info, err := w.Put(ctx, p.newKey(), content, "", Saved{})
 	if err != nil {
 		return asRefusal(err)
 	}
@@ -318,7 +318,7 @@ func (p *prober) missing(ctx context.Context) (string, error) {
 	if _, err := putRandom(ctx, p.w, key, ""); err != nil {
 		return "", err
 	}
-	return key, p.w.Delete(ctx, key, "")
+	return key, p.w.Delete(ctx, key, "", AnyObject)
 }
 
 // remembering returns write with the side effect of setting p.last.
@@ -349,10 +349,10 @@ func (p *prober) deleting(ctx context.Context, w Publisher) error {
 		return err
 	}
 	const wrongVersion = "00000000000000000000000000000000" // as long as an MD5 digest
-	if err := wantConflict(w.Delete(ctx, info.Key, wrongVersion)); err != nil {
+	if err := wantConflict(w.Delete(ctx, info.Key, wrongVersion, AnyObject)); err != nil {
 		return asRefusal(err)
 	}
-	return asRefusal(w.Delete(ctx, info.Key, info.ETag))
+	return asRefusal(w.Delete(ctx, info.Key, info.ETag, AnyObject))
 }
 
 // asRefusal returns a formError if err is the origin's refusal of a request, and otherwise err.
@@ -380,7 +380,7 @@ func randomContent() *io.SectionReader {
 }
 
 func putRandom(ctx context.Context, w Publisher, key, previous string) (Info, error) {
-	return w.Put(ctx, key, randomContent(), previous)
+	return w.Put(ctx, key, randomContent(), previous, Saved{})
 }
 
 // uploadRandom is like putRandom with an upload of one part.
@@ -448,7 +448,7 @@ func (p *prober) newKey() string {
 func (p *prober) cleanUp(ctx context.Context) error {
 	var group errgroup.Group
 	for _, key := range p.keys {
-		group.Go(func() error { return p.w.Delete(ctx, key, "") })
+		group.Go(func() error { return p.w.Delete(ctx, key, "", AnyObject) })
 	}
 	err := group.Wait()
 	if err == nil {

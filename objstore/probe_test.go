@@ -26,8 +26,8 @@ type alteredPut struct {
 	result func(info objstore.Info, previous string, err error) (objstore.Info, error)
 }
 
-func (w alteredPut) Put(ctx context.Context, key string, content *io.SectionReader, previous string) (objstore.Info, error) {
-	info, err := w.Publisher.Put(ctx, key, content, previous)
+func (w alteredPut) Put(ctx context.Context, key string, content *io.SectionReader, previous string, saved objstore.Saved) (objstore.Info, error) {
+	info, err := w.Publisher.Put(ctx, key, content, previous, saved)
 	if previous == "" {
 		return info, err
 	}

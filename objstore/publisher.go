@@ -21,6 +21,13 @@ type Publisher interface {
 	Copy(ctx context.Context, from Info, to, previous string) (Info, error)
 }
 
+// A FileDater is a [Writer] that can change the [Info.FileTime] of a stored file.
+type FileDater interface {
+	// SetFileTime returns the version that the file has afterwards. The error is [ErrChanged] or [ErrNotExist] if
+	// version is no longer current.
+	SetFileTime(ctx context.Context, version Info, fileTime int64) (Info, error)
+}
+
 // A Register reads and atomically replaces small objects that many machines update. Its versions
 // are not interchangeable with [Info.ETag].
 type Register interface {
@@ -47,6 +54,7 @@ type Upload struct {
 	Key     string
 	Size    int64  // in bytes; positive
 	TempDir string // an existing directory above Key
+	Saved   Saved  // as for [Writer.Put]
 	// Open returns a reader of the content. Each concurrent stream uses its own.
 	Open func() io.ReaderAt
 	// Progress is called, possibly concurrently, after n more bytes have been transferred.
@@ -73,7 +81,7 @@ type PartWriter interface {
 	ParallelParts() int
 	// Begin starts an empty multipart upload, and returns a token for PutPart, Seal and Abort. tempDir is an existing
 	// ancestor directory of key, where the upload may keep temporary objects.
-	Begin(ctx context.Context, key, tempDir string) (token string, err error)
+	Begin(ctx context.Context, key, tempDir string, saved Saved) (token string, err error)
 	// PutPart uploads the range p of content and returns the part's tag. It replaces any earlier part with the same
 	// number. content may be a [chunk.Checksummer].
 	PutPart(ctx context.Context, key, token string, p Part, content io.ReaderAt) (tag string, err error)

@@ -1,7 +1,6 @@
 package objstore
 
 import (
-	"context"
 	"syscall"
 	"time"
 )
@@ -38,19 +37,6 @@ func ModeWithout(withheld uint32) uint32 {
 		return 0
 	}
 	return syscall.S_IFREG | 0o666&^withheld
-}
-
-type savedKey struct{}
-
-// WithSaved returns a context whose writes of content record s.
-func WithSaved(ctx context.Context, s Saved) context.Context {
-	return context.WithValue(ctx, savedKey{}, s)
-}
-
-// SavedWith returns the argument of [WithSaved], or the zero value.
-func SavedWith(ctx context.Context) Saved {
-	s, _ := ctx.Value(savedKey{}).(Saved)
-	return s
 }
 
 // OpenedText returns s.Opened in RFC 3339 format, or "" if it is zero.

@@ -1,8 +1,10 @@
 package objstore
 
-import "context"
-
-// A Target is the object that a deletion is meant for, as a HEAD has described it.
+// A Target is the object that a deletion is meant for, as a HEAD has described it. Without a version tag, it says that
+// the key had no object.
+//
+// If the outcome of a request is unknown, the deletion is repeated only while the key has that object. Otherwise the
+// repetition could delete a file that was saved after the first request had succeeded.
 type Target struct {
 	Info
 	// IsEarly is set if the HEAD was sent before the program asked for the deletion. Another object under the key then
@@ -10,17 +12,5 @@ type Target struct {
 	IsEarly bool
 }
 
-type targetKey struct{}
-
-// WithTarget returns a context in which a deletion of seen.Key is meant for the object that seen describes, or for none
-// if it has no version tag. If the outcome of a request is unknown, the deletion is repeated only while the key has
-// that object. Otherwise the repetition could delete a file that was saved after the first request had succeeded.
-func WithTarget(ctx context.Context, seen Target) context.Context {
-	return context.WithValue(ctx, targetKey{}, seen)
-}
-
-// TargetOf returns the argument of [WithTarget], if that has the given key.
-func TargetOf(ctx context.Context, key string) (seen Target, ok bool) {
-	seen, ok = ctx.Value(targetKey{}).(Target)
-	return seen, ok && seen.Key == key
-}
+// AnyObject is the Target of a deletion that is repeated without a check. It suits a key that nobody uses again.
+var AnyObject Target

@@ -19,8 +19,9 @@ const TempPrefix = ".shardwell-upload-"
 // exist. If the destination differs, the error is [ErrChanged]. Directory names end in a slash.
 // [Probe] finds out whether the origin enforces these conditions.
 type Writer interface {
-	// Put stores content, which must not change during the call, and returns the new version.
-	Put(ctx context.Context, key string, content *io.SectionReader, previous string) (Info, error)
+	// Put stores content, which must not change during the call, and returns the new version. saved is zero unless the
+	// content is a program's file.
+	Put(ctx context.Context, key string, content *io.SectionReader, previous string, saved Saved) (Info, error)
 	Namespace
 }
 
@@ -32,8 +33,8 @@ type Namespace interface {
 	// Move renames an object. After an error, both names may exist.
 	Move(ctx context.Context, from Info, to, previous string) (Info, error)
 	// Delete deletes key if it has the given version, or any version if that is "". Deleting a
-	// missing key succeeds.
-	Delete(ctx context.Context, key, version string) error
+	// missing key succeeds. seen decides whether a request with an unknown outcome is repeated.
+	Delete(ctx context.Context, key, version string, seen Target) error
 
 	// OpenedAt returns [Saved.Opened] for the current version of key, or the zero time.
 	OpenedAt(ctx context.Context, key string) (time.Time, error)
@@ -47,8 +48,8 @@ type Namespace interface {
 	// ClaimDir is like MakeDir, but returns [ErrChanged] if another call has made dir. The caller must have found dir
 	// missing just before. A file system cannot recognize the success of a repeated claim.
 	ClaimDir(ctx context.Context, dir string, claim Claim) error
-	// RemoveDir undoes MakeDir. It never deletes the objects in dir.
-	RemoveDir(ctx context.Context, dir string) error
+	// RemoveDir undoes MakeDir. It never deletes the objects in dir. seen describes its marker, as for Delete.
+	RemoveDir(ctx context.Context, dir string, seen Target) error
 	// MoveDir renames a directory. The destination must be missing or empty. If the rename cannot be atomic, files are
 	// copied in [CopyOrder] and then deleted from the source in reverse order. The destination stays hidden until it is
 	// complete (see [HideArriving]), and repeating an interrupted call completes the move.

@@ -118,7 +118,7 @@ func (f file) remove(ctx context.Context, h *gofuse.InHeader, from remover) erro
 		return err
 	}
 	err = f.fs.objects.deleteObject(ctx, from, h.NodeId, s, func(w objstore.Namespace) error {
-		return f.fs.objects.unlinkObject(objstore.WithTarget(ctx, current), w, s.info(), h.Pid)
+		return f.fs.objects.unlinkObject(ctx, w, s.info(), current, h.Pid)
 	})
 	isGone := errors.Is(err, objstore.ErrNotExist)
 	if err != nil && !(isGone && (s.local() || kernel.IsResent(h))) {
@@ -141,10 +141,10 @@ func (d directories) Rmdir(_ <-chan struct{}, h *gofuse.InHeader, name string) g
 			return err
 		}
 		defer e.end()
-		var removal context.Context
+		var marker objstore.Target
 		var finding errgroup.Group
 		finding.Go(func() (err error) {
-			removal, err = d.withMarkerAsTarget(ctx, key+"/")
+			marker, err = d.findMarker(ctx, key+"/")
 			return err
 		})
 		err = d.empty(ctx, key, !kernel.IsResent(h))
@@ -152,7 +152,7 @@ func (d directories) Rmdir(_ <-chan struct{}, h *gofuse.InHeader, name string) g
 			return err
 		}
 		err = from(ctx, h.NodeId, func(w objstore.Namespace) error {
-			return w.RemoveDir(removal, key+"/")
+			return w.RemoveDir(ctx, key+"/", marker)
 		})
 		d.announceRemovedDir()
 		if n := d.nodes.find(key); err == nil && n != nil {

@@ -116,7 +116,7 @@ func (c *core) dropKept(kept objstore.Info) {
 		defer cancel()
 		w, err := c.cfg.Backend.Origin()
 		if err == nil {
-			err = w.Delete(ctx, kept.Key, "")
+			err = w.Delete(ctx, kept.Key, "", objstore.AnyObject)
 		}
 		if err != nil {
 			c.cfg.Logger.Warn("cannot delete the copy of a removed file", "key", kept.Key, "error", err)
@@ -178,7 +178,7 @@ func (f file) downloadKept() error {
 		return nil
 	}
 	err := f.stageStored()
-	if errors.Is(err, objstore.ErrNotExist) || errors.Is(err, objstore.ErrChanged) { // another mount has removed it
+	if isOutdated(err) { // another mount has removed it
 		return nil
 	}
 	if err == nil {

@@ -153,7 +153,7 @@ func encryptedLike(ctx context.Context, w objstore.Writer, sources []objstore.In
 			continue
 		}
 		encrypted, err := keeper.EncryptedLike(ctx, source)
-		if !errors.Is(err, objstore.ErrChanged) && !errors.Is(err, objstore.ErrNotExist) {
+		if !isOutdated(err) {
 			return encrypted, err
 		}
 	}
@@ -189,7 +189,7 @@ func putCopy(ctx context.Context, w objstore.Writer, staged *staging.File, to st
 	if err != nil {
 		return err
 	}
-	_, err = w.Put(ctx, to, content.SectionReader, "")
+	_, err = w.Put(ctx, to, content.SectionReader, "", objstore.Saved{})
 	return err
 }
 
@@ -207,7 +207,7 @@ func (o objectWriter) announceLate(ctx context.Context, key string, content *sta
 		return err
 	}
 	name := fmt.Sprintf("%s%x", o.lateKeyPrefix(key, content.Size()), sum)
-	if _, err := w.Put(ctx, name, io.NewSectionReader(strings.NewReader(""), 0, 0), ""); err != nil {
+	if _, err := w.Put(ctx, name, io.NewSectionReader(strings.NewReader(""), 0, 0), "", objstore.Saved{}); err != nil {
 		return err
 	}
 	isOld := func(_ int, file objstore.Info) bool { return time.Since(file.ModTime) > minRetention }

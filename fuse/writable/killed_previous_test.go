@@ -31,9 +31,9 @@ func (o keyedOrigin) Copy(ctx context.Context, from objstore.Info, to, previous 
 	return o.Publisher.Copy(ctx, from, to, previous)
 }
 
-func (o keyedOrigin) Put(ctx context.Context, key string, content *io.SectionReader, previous string) (objstore.Info, error) {
+func (o keyedOrigin) Put(ctx context.Context, key string, content *io.SectionReader, previous string, saved objstore.Saved) (objstore.Info, error) {
 	o.check(key, content.Size())
-	return o.Publisher.Put(ctx, key, content, previous)
+	return o.Publisher.Put(ctx, key, content, previous, saved)
 }
 
 func (o keyedOrigin) check(key string, size int64) {

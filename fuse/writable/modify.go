@@ -3,7 +3,6 @@ package writable
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"syscall"
 	"time"
@@ -144,7 +143,7 @@ func (f file) write(in *gofuse.WriteIn, data []byte, mayCatchUp bool) error {
 	isAppend := in.Flags&syscall.O_APPEND != 0
 	if s := f.current(); isAppend && mayCatchUp && f.staged == nil && !s.Unlinked {
 		err := f.stageStored()
-		if errors.Is(err, objstore.ErrChanged) || errors.Is(err, objstore.ErrNotExist) {
+		if isOutdated(err) {
 			return errOutdated
 		}
 		if err != nil {

@@ -203,7 +203,7 @@ func (m *mount) Store(ctx context.Context, f *staging.File, key, previous string
 	if err != nil {
 		return objstore.Info{}, err
 	}
-	return m.writer().Put(objstore.WithSaved(ctx, f.Saved), key, content.SectionReader, previous)
+	return m.writer().Put(ctx, key, content.SectionReader, previous, f.Saved)
 }
 
 func (m *mount) Head(ctx context.Context, _ objstore.Query, key string) (objstore.Info, time.Duration, error) {

@@ -31,6 +31,11 @@ func (o objectWriter) findObject(ctx context.Context, key string) (foundObject, 
 	return foundObject{info, sync.OnceValues(read)}, err
 }
 
+// isOutdated reports whether a request has failed because its version is no longer current.
+func isOutdated(err error) bool {
+	return errors.Is(err, objstore.ErrChanged) || errors.Is(err, objstore.ErrNotExist)
+}
+
 // readObject passes the content of a version to write, in order.
 func (o objectWriter) readObject(ctx context.Context, info objstore.Info, write func([]byte, int64) error) error {
 	object := file{&node{state: state{key: info.Key}}, o.core}
@@ -116,7 +121,7 @@ func (o objectWriter) deleteObject(
 // unlinkObject deletes an object in the fastest way. Unlink removes a name whatever its content, so it
 // omits the condition where that costs a round trip.
 func (o objectWriter) unlinkObject(
-	ctx context.Context, w objstore.Namespace, object objstore.Info, thread uint32,
+	ctx context.Context, w objstore.Namespace, object objstore.Info, seen objstore.Target, thread uint32,
 ) error {
 	unlinker, ok := w.(Unlinker)
 	switch {
@@ -124,7 +129,7 @@ func (o objectWriter) unlinkObject(
 		caller, _ := process.ID(thread) // 0 if the daemon cannot see it
 		return unlinker.Unlink(ctx, object, caller)
 	case o.cfg.Bucket.IsObjectStore():
-		return w.Delete(ctx, object.Key, "")
+		return w.Delete(ctx, object.Key, "", seen)
 	}
-	return w.Delete(ctx, object.Key, object.ETag)
+	return w.Delete(ctx, object.Key, object.ETag, seen)
 }

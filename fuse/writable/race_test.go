@@ -63,10 +63,10 @@ func (r *race) Moved(context.Context, objstore.Moved) {}
 func (r *race) Removed(objstore.Info)                 {}
 
 func (r *race) Store(ctx context.Context, f *staging.File, key, previous string) (objstore.Info, error) {
-	return r.Put(ctx, key, io.NewSectionReader(f, 0, f.Size()), previous)
+	return r.Put(ctx, key, io.NewSectionReader(f, 0, f.Size()), previous, objstore.Saved{})
 }
 
-func (r *race) Put(ctx context.Context, key string, content *io.SectionReader, previous string) (info objstore.Info, err error) {
+func (r *race) Put(ctx context.Context, key string, content *io.SectionReader, previous string, saved objstore.Saved) (info objstore.Info, err error) {
 	data, err := io.ReadAll(content)
 	r.request(func() {
 		current, _ := r.mem.Head(ctx, key)
@@ -91,7 +91,7 @@ func (r *race) Copy(context.Context, objstore.Info, string, string) (objstore.In
 	return objstore.Info{}, errors.ErrUnsupported
 }
 
-func (r *race) Delete(_ context.Context, key, _ string) error {
+func (r *race) Delete(_ context.Context, key, _ string, _ objstore.Target) error {
 	r.request(func() { r.mem.Delete(key) })
 	return nil
 }

@@ -110,17 +110,17 @@ func (c *core) takeFile(ctx context.Context, h *gofuse.InHeader, n *node) (exclu
 	return exclusion{}, known, err
 }
 
-// withMarkerAsTarget returns the context for removing the marker that dir has now; see [objstore.WithTarget].
-func (c *core) withMarkerAsTarget(ctx context.Context, dir string) (context.Context, error) {
+// findMarker returns the target for removing the marker that dir has now.
+func (c *core) findMarker(ctx context.Context, dir string) (objstore.Target, error) {
 	if !c.cfg.Bucket.IsObjectStore() || c.cfg.Backend.DecidesRemovals() {
-		return ctx, nil
+		return objstore.AnyObject, nil
 	}
 	marker, err := c.objects.findObject(ctx, dir)
 	if errors.Is(err, objstore.ErrPermission) { // a policy may allow only the deletion
-		return ctx, nil
+		return objstore.AnyObject, nil
 	}
 	marker.Key = dir
-	return objstore.WithTarget(ctx, objstore.Target{Info: marker.Info}), err
+	return objstore.Target{Info: marker.Info}, err
 }
 
 // remains describes what a listing has found in a directory besides its entries.
@@ -192,7 +192,7 @@ func (c *core) sweep(ctx context.Context, dir string, r remains) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(parallelNodes)
 	for _, key := range keys {
-		group.Go(func() error { return w.Delete(ctx, key, "") })
+		group.Go(func() error { return w.Delete(ctx, key, "", objstore.AnyObject) })
 	}
 	return group.Wait()
 }

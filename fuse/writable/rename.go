@@ -120,10 +120,9 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 	if err := cmp.Or(err, checking.Wait()); err != nil {
 		return err
 	}
-	ctx = objstore.WithTarget(ctx, current)
 	mayBeUploaded := r.cfg.writeBehind() != Immediate // which changes its tag
-	isOutdated := !mayBeUploaded && !r.cfg.sameVersion(current.ETag, old.version)
-	if !old.Dirty && (isOutdated || old.version == joinedVersion) {
+	isReplaced := !mayBeUploaded && !r.cfg.sameVersion(current.ETag, old.version)
+	if !old.Dirty && (isReplaced || old.version == joinedVersion) {
 		return syscall.ESTALE // the kernel repeats the lookup and the rename
 	}
 	var kept objstore.Info
@@ -135,7 +134,7 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 	}
 	target := r.nodes.state(dst).info()
 	target.Key = to
-	info, err := r.storeAs(ctx, in, file{src, r.core}, &target)
+	info, err := r.storeAs(ctx, in, file{src, r.core}, current, &target)
 	if err != nil {
 		r.dropKept(kept)
 		return err
@@ -148,7 +147,7 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 	}
 	if old.Dirty {
 		err = r.objects.deleteObject(ctx, r.objects.removeFrom, h.NodeId, old, func(w objstore.Namespace) error {
-			return w.Delete(ctx, old.key, old.version)
+			return w.Delete(ctx, old.key, old.version, current)
 		})
 	}
 	if errors.Is(err, objstore.ErrChanged) { // that save counts as later than the rename
@@ -181,11 +180,18 @@ func (r renamer) transit(s state) (Populator, bool) {
 	return populator, ok && isStreamed && isLargeAndNew && populator.MayDelete()
 }
 
+// A fileMove is the rename of a stored file.
+type fileMove struct {
+	renamer
+	h      *gofuse.InHeader
+	source objstore.Info   // the node's version
+	seen   objstore.Target // the result of takeFile
+}
+
 // storeAs replaces target with the content of src. It leaves in target the version that it has replaced.
 func (r renamer) storeAs(
-	ctx context.Context, in *gofuse.RenameIn, src file, target *objstore.Info,
+	ctx context.Context, in *gofuse.RenameIn, src file, seen objstore.Target, target *objstore.Info,
 ) (objstore.Info, error) {
-	h := &in.InHeader
 	old := src.current()
 	var rule replaceRule
 	if in.Flags&unix.RENAME_NOREPLACE == 0 {
@@ -203,16 +209,17 @@ func (r renamer) storeAs(
 		defer func() { *target = v.target }()
 		return r.objects.save(ctx, v)
 	}
-	move := r.moveObject
-	if r.isWorthResending(old) && !kernel.IsResent(h) {
-		move = r.resendObject
+	m := fileMove{r, &in.InHeader, old.info(), seen}
+	move := m.moveObject
+	if r.isWorthResending(old) && !kernel.IsResent(m.h) {
+		move = m.resendObject
 	}
 	return r.objects.replace(ctx, target, rule, func() (objstore.Info, error) {
-		defer func() { move = r.moveObject }() // after a conflict, the source may have changed too
-		info, err := move(ctx, h, old.info(), *target)
+		defer func() { move = m.moveObject }() // after a conflict, the source may have changed too
+		info, err := move(ctx, *target)
 		isRefused := errors.Is(err, objstore.ErrPermission) || errors.Is(err, objstore.ErrInvalid)
 		if isRefused && info.ETag == "" && src.staged != nil && src.staged.IsInTransit { // the copy was only a shortcut
-			return r.resend(ctx, h, src.staged, old.info(), *target)
+			return m.resend(ctx, src.staged, *target)
 		}
 		return info, err
 	})
@@ -227,69 +234,62 @@ func (r renamer) isWorthResending(s state) bool {
 }
 
 // resendObject is like moveObject, but uploads the content again if it can read it.
-func (r renamer) resendObject(
-	ctx context.Context, h *gofuse.InHeader, source, target objstore.Info,
-) (objstore.Info, error) {
-	content, err := r.objects.download(ctx, source)
+func (m fileMove) resendObject(ctx context.Context, target objstore.Info) (objstore.Info, error) {
+	content, err := m.objects.download(ctx, m.source)
 	if err != nil {
-		return r.moveObject(ctx, h, source, target)
+		return m.moveObject(ctx, target)
 	}
 	defer content.Close()
-	return r.resend(ctx, h, content, source, target)
+	return m.resend(ctx, content, target)
 }
 
-// resend replaces target with content, and deletes source.
-func (r renamer) resend(
-	ctx context.Context, h *gofuse.InHeader, content *staging.File, source, target objstore.Info,
-) (info objstore.Info, err error) {
-	err = r.objects.removeFrom(ctx, h.NodeId, func(w objstore.Namespace) error {
-		content.Saved.FileTime = r.nodes.state(r.nodes.find(source.Key)).chosenTime()
-		info, err = r.cfg.Backend.Store(ctx, content, target.Key, target.ETag)
+// resend replaces target with content, and deletes the source.
+func (m fileMove) resend(ctx context.Context, content *staging.File, target objstore.Info) (objstore.Info, error) {
+	var info objstore.Info
+	err := m.objects.removeFrom(ctx, m.h.NodeId, func(w objstore.Namespace) (err error) {
+		content.Saved.FileTime = m.nodes.state(m.nodes.find(m.source.Key)).chosenTime()
+		info, err = m.cfg.Backend.Store(ctx, content, target.Key, target.ETag)
 		if err != nil {
 			return err
 		}
-		return w.Delete(ctx, source.Key, source.ETag)
+		return w.Delete(ctx, m.source.Key, m.source.ETag, m.seen)
 	})
 	if err == nil {
-		r.cfg.Backend.Removed(source)
+		m.cfg.Backend.Removed(m.source)
 	}
 	return info, err
 }
 
-// moveObject renames a stored object to replace target.
-func (r renamer) moveObject(
-	ctx context.Context, h *gofuse.InHeader, source, target objstore.Info,
-) (info objstore.Info, err error) {
-	err = r.objects.removeFrom(ctx, h.NodeId, func(w objstore.Namespace) error {
-		info, err = w.Move(ctx, source, target.Key, target.ETag)
-		if kernel.IsResent(h) && (errors.Is(err, objstore.ErrChanged) || errors.Is(err, objstore.ErrNotExist)) {
-			info, err = r.finishMove(ctx, w, source, target.Key)
+// moveObject renames the source to replace target.
+func (m fileMove) moveObject(ctx context.Context, target objstore.Info) (info objstore.Info, err error) {
+	err = m.objects.removeFrom(ctx, m.h.NodeId, func(w objstore.Namespace) error {
+		info, err = w.Move(ctx, m.source, target.Key, target.ETag)
+		if kernel.IsResent(m.h) && isOutdated(err) {
+			info, err = m.finishMove(ctx, w, target.Key)
 		}
 		return err
 	})
 	if err == nil {
-		r.cfg.Backend.Moved(r.ctx, objstore.Moved{From: source, To: info})
+		m.cfg.Backend.Moved(m.ctx, objstore.Moved{From: m.source, To: info})
 	}
 	return info, err
 }
 
 // finishMove completes a move whose copy the previous process has made.
-func (r renamer) finishMove(
-	ctx context.Context, w objstore.Namespace, source objstore.Info, to string,
-) (objstore.Info, error) {
-	remaining, sourceErr := r.objects.findObject(r.ctx, source.Key)
-	copied, copyErr := r.objects.findObject(r.ctx, to)
+func (m fileMove) finishMove(ctx context.Context, w objstore.Namespace, to string) (objstore.Info, error) {
+	remaining, sourceErr := m.objects.findObject(m.ctx, m.source.Key)
+	copied, copyErr := m.objects.findObject(m.ctx, to)
 	if err := errors.Join(sourceErr, copyErr); err != nil {
 		return objstore.Info{}, err
 	}
-	if copied.ETag == "" || copied.Size != source.Size {
+	if copied.ETag == "" || copied.Size != m.source.Size {
 		return objstore.Info{}, objstore.ErrChanged
 	}
 	if remaining.ETag == "" {
 		return copied.Info, nil
 	}
-	if r.cfg.sameVersion(remaining.ETag, copied.ETag) { // a directory origin cannot rename one link to another
-		return copied.Info, w.Delete(ctx, source.Key, source.ETag)
+	if m.cfg.sameVersion(remaining.ETag, copied.ETag) { // a directory origin cannot rename one link to another
+		return copied.Info, w.Delete(ctx, m.source.Key, m.source.ETag, m.seen)
 	}
-	return w.Move(ctx, source, to, copied.ETag)
+	return w.Move(ctx, m.source, to, copied.ETag)
 }

@@ -69,13 +69,12 @@ func (f file) copyWithTime(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	publisher, ok := w.(objstore.Publisher)
+	dater, ok := w.(objstore.FileDater)
 	if !ok {
 		return errors.ErrUnsupported
 	}
 	defer f.fs.announce(s.key)
-	withTime := objstore.WithSaved(ctx, objstore.Saved{FileTime: s.chosenTime()})
-	info, err := publisher.Copy(withTime, s.info(), s.key, s.version)
+	info, err := dater.SetFileTime(ctx, s.info(), s.chosenTime())
 	if err != nil || info.ETag == s.version {
 		return err
 	}

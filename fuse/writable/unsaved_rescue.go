@@ -118,7 +118,8 @@ func (c *core) putUnsaved(staged *staging.File, key string) error {
 	if err := c.origin.trim(ctx, w, dir, maxUnsavedFiles-1, maxUnsavedBytes-size, isRescued); err != nil {
 		return err
 	}
-	if _, err := w.Put(ctx, key, io.NewSectionReader(content, content.Size()-size, size), ""); err != nil {
+	end := io.NewSectionReader(content, content.Size()-size, size)
+	if _, err := w.Put(ctx, key, end, "", objstore.Saved{}); err != nil {
 		return err
 	}
 	_ = c.origin.trim(ctx, w, dir, maxUnsavedFiles, maxUnsavedBytes, isRescued) // for concurrent rescues
@@ -178,7 +179,7 @@ func (o origin) trim(
 		if deleted == maxTrimmed {
 			return fmt.Errorf("%s is full", prefix)
 		}
-		if err := w.Delete(ctx, excess[i], ""); err != nil {
+		if err := w.Delete(ctx, excess[i], "", objstore.AnyObject); err != nil {
 			return err
 		}
 	}

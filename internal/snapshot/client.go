@@ -224,7 +224,9 @@ func (c *Client) Delete(ctx context.Context, ref config.SnapshotRef, force bool)
 	if ref.URI.Dir != "" {
 		return os.Remove(ref.URI.Dir)
 	}
-	return c.modify(ref.URI, func(w objstore.Publisher) error { return w.Delete(ctx, ref.URI.Prefix, "") })
+	return c.modify(ref.URI, func(w objstore.Publisher) error {
+		return w.Delete(ctx, ref.URI.Prefix, "", objstore.AnyObject)
+	})
 }
 
 func asDir(prefix string) string {

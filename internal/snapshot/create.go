@@ -146,7 +146,7 @@ func (d *Draft) Store(ctx context.Context, dest config.URI, previous string) (er
 func putManifest(
 	ctx context.Context, w objstore.Publisher, key string, content *io.SectionReader, previous string,
 ) error {
-	_, err := w.Put(ctx, key, content, previous)
+	_, err := w.Put(ctx, key, content, previous, objstore.Saved{})
 	refused := errors.Is(err, objstore.ErrInvalid) || (previous != "" && errors.Is(err, objstore.ErrChanged))
 	if previous == "" && errors.Is(err, objstore.ErrChanged) { // the obstacle may be only a delete marker
 		_, _, loadErr := w.Load(ctx, key, "", 1)
@@ -160,7 +160,7 @@ func putManifest(
 	if probeErr != nil {
 		return errors.Join(err, probeErr)
 	}
-	_, err = objstore.Using(w, found).Put(ctx, key, content, previous)
+	_, err = objstore.Using(w, found).Put(ctx, key, content, previous, objstore.Saved{})
 	return err
 }
 

@@ -47,7 +47,7 @@ func TestManifestsOnServersThatRefuseStandardConditions(t *testing.T) {
 				t.Errorf("%s: write over version %q: %v, want ErrChanged", name, outdated, err)
 			}
 		}
-		if err := errors.Join(w.Delete(t.Context(), "s/v1", ""), put("again", "")); err != nil {
+		if err := errors.Join(w.Delete(t.Context(), "s/v1", "", objstore.AnyObject), put("again", "")); err != nil {
 			t.Errorf("%s: after a deletion: %v", name, err)
 		}
 	}

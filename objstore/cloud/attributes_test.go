@@ -17,7 +17,7 @@ import (
 func TestGCSMoveKeepsAttributes(t *testing.T) {
 	fake := newFakeGCS()
 	w := newWriter(serve(t, "gs", tokenKey, fake.ServeHTTP))
-	info, err := w.Put(t.Context(), "from", section("data"), "")
+	info, err := w.Put(t.Context(), "from", section("data"), "", objstore.Saved{})
 	check(t, err)
 	want := gcsAttributes{"NEARLINE", "no-transform", "attachment", "de", "2026-01-02T03:04:05Z"}
 	fake.objects["from"].gcsAttributes = want
@@ -93,7 +93,7 @@ func TestAzureMovesEveryTypeOfBlob(t *testing.T) {
 	for _, blobType := range []string{"BlockBlob", "AppendBlob", "PageBlob"} {
 		fake := newFakeAzure()
 		s := serve(t, "az", accountKey, fake.ServeHTTP)
-		info, err := newWriter(s).Put(t.Context(), "from", section("data"), "")
+		info, err := newWriter(s).Put(t.Context(), "from", section("data"), "", objstore.Saved{})
 		check(t, err)
 		fake.blobs["from"].header.Set("X-Ms-Blob-Type", blobType)
 		_, err = newWriter(s).Move(t.Context(), info, "to", "")
@@ -117,7 +117,7 @@ func TestAzureWarnsOfDroppedTags(t *testing.T) {
 	s, err := cloud.NewStore(client, "az", "data")
 	check(t, err)
 	for tags, name := range []string{"plain", "tagged", "next"} {
-		info, err := newWriter(s).Put(t.Context(), name, section("data"), "")
+		info, err := newWriter(s).Put(t.Context(), name, section("data"), "", objstore.Saved{})
 		check(t, err)
 		fake.blobs[name].header.Set("X-Ms-Tag-Count", fmt.Sprint(tags))
 		_, err = newWriter(s).Move(t.Context(), info, name+".moved", "")

@@ -71,7 +71,7 @@ func TestGCSWaitsForRateLimit(t *testing.T) {
 	}
 	var info objstore.Info
 	wantWait("a save", 0, func() (err error) {
-		info, err = w.Put(ctx, "tmp/a", section("data"), "")
+		info, err = w.Put(ctx, "tmp/a", section("data"), "", objstore.Saved{})
 		return err
 	})
 	wantWait("a rename", 0, func() error {

@@ -26,7 +26,7 @@ func copyInEveryWay(t *testing.T, s *cloud.Store, parts int) {
 	check(t, err)
 	_, err = like.Copy(ctx, from, "copied", "")
 	check(t, err)
-	_, err = like.Put(ctx, "put", section("secret"), "")
+	_, err = like.Put(ctx, "put", section("secret"), "", objstore.Saved{})
 	check(t, err)
 	token := prepare(t, like.(objstore.PartWriter), "joined", strings.Repeat("s", parts))
 	_, err = like.Complete(ctx, "joined", token, "")

@@ -33,10 +33,10 @@ func TestGCSLeavesNoEmptyFolders(t *testing.T) {
 	prepare(t, w, "dir/abandoned", "ab")
 	check(t, w.AbortUploads(ctx, "", time.Now().Add(time.Hour)))
 	wantFolders("a clean-up", "dir/")
-	check(t, w.RemoveDir(ctx, "dir/"))
+	check(t, w.RemoveDir(ctx, "dir/", objstore.AnyObject))
 	wantFolders("removing a directory that has a file", "dir/")
-	check(t, w.Delete(ctx, "dir/k", ""))
-	check(t, w.RemoveDir(ctx, "dir/"))
+	check(t, w.Delete(ctx, "dir/k", "", objstore.AnyObject))
+	check(t, w.RemoveDir(ctx, "dir/", objstore.AnyObject))
 	wantFolders("removing an empty directory")
 }
 
@@ -84,7 +84,7 @@ func TestAzureDataLakeIsRefusedWithoutAccountInformation(t *testing.T) {
 	for isHierarchical, want := range map[bool]error{false: nil, true: objstore.ErrInvalid} {
 		s, countBlobs := serveContributor(t, isHierarchical)
 		for _, key := range []string{"first", "second"} {
-			if _, err := newWriter(s).Put(t.Context(), key, section("data"), ""); !errors.Is(err, want) {
+			if _, err := newWriter(s).Put(t.Context(), key, section("data"), "", objstore.Saved{}); !errors.Is(err, want) {
 				t.Errorf("hierarchical = %t, %s: %v, want %v", isHierarchical, key, err, want)
 			}
 		}
@@ -112,7 +112,7 @@ func TestAzureListsAbsentDirectoryWithOneRequest(t *testing.T) {
 		requests.Add(1)
 		fake.ServeHTTP(w, r)
 	})
-	_, err := newWriter(s).Put(t.Context(), "probe", section("data"), "")
+	_, err := newWriter(s).Put(t.Context(), "probe", section("data"), "", objstore.Saved{})
 	check(t, err)
 	requests.Store(0)
 	_, err = s.List(t.Context(), objstore.ListRequest{Prefix: "new/", Delimiter: "/", Limit: 1})

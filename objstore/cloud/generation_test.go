@@ -27,15 +27,15 @@ func TestGCSReadsOldVersionsOnlyByID(t *testing.T) {
 			}
 		}
 	}
-	old, err := newWriter(s).Put(t.Context(), "k", section("old"), "")
+	old, err := newWriter(s).Put(t.Context(), "k", section("old"), "", objstore.Saved{})
 	check(t, err)
 	withID := objstore.TraitsOf(chunk.SchemeGCS).WithVersionID(old.ETag)
 	wantRead("current", old.ETag, "old", nil)
-	_, err = newWriter(s).Put(t.Context(), "k", section("new"), old.ETag)
+	_, err = newWriter(s).Put(t.Context(), "k", section("new"), old.ETag, objstore.Saved{})
 	check(t, err)
 	wantRead("overwritten", old.ETag, "", objstore.ErrChanged)
 	wantRead("overwritten", withID, "old", nil)
-	check(t, newWriter(s).Delete(t.Context(), "k", ""))
+	check(t, newWriter(s).Delete(t.Context(), "k", "", objstore.AnyObject))
 	wantRead("deleted", old.ETag, "", objstore.ErrChanged)
 	wantRead("deleted", withID, "old", nil)
 }

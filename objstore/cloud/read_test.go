@@ -148,7 +148,7 @@ func TestAzureNamesCannotLeaveTheirPrefix(t *testing.T) {
 	for _, key := range []string{`mine/..\theirs`, "mine/../theirs", "mine/..", "mine./x", "/x", "mine/\xff"} {
 		_, headErr := s.Head(t.Context(), key)
 		_, getErr := get(t, s, key, "7", 0, 1)
-		deleteErr := newWriter(s).Delete(t.Context(), key, "")
+		deleteErr := newWriter(s).Delete(t.Context(), key, "", objstore.AnyObject)
 		if !errors.Is(headErr, objstore.ErrNotExist) || !errors.Is(getErr, objstore.ErrInvalid) ||
 			!errors.Is(deleteErr, objstore.ErrInvalid) {
 			t.Errorf("%q: %v", key, errors.Join(headErr, getErr, deleteErr))

@@ -77,10 +77,10 @@ func (e *emulator) newTarget(t *testing.T) objstoretest.Target {
 		Store: s,
 		Put: func(key string, data []byte) error {
 			current, _ := s.Head(t.Context(), key)
-			_, err := newWriter(s).Put(t.Context(), key, section(string(data)), current.ETag)
+			_, err := newWriter(s).Put(t.Context(), key, section(string(data)), current.ETag, objstore.Saved{})
 			return err
 		},
-		Delete:      func(key string) error { return newWriter(s).Delete(t.Context(), key, "") },
+		Delete:      func(key string) error { return newWriter(s).Delete(t.Context(), key, "", objstore.AnyObject) },
 		SkipListing: e.skipListing,
 		SupportsKey: func(key string) bool { return bucket.CheckName(key) == nil },
 	}
@@ -155,7 +155,7 @@ func TestServersAzure(t *testing.T) {
 	e.run(t)
 	t.Run("Access", func(t *testing.T) {
 		s, name := e.newBucket(t)
-		info, err := newWriter(s).Put(t.Context(), "dir/a b", section("data"), "")
+		info, err := newWriter(s).Put(t.Context(), "dir/a b", section("data"), "", objstore.Saved{})
 		check(t, err)
 		signed, err := s.Presign(t.Context(), info.Key, info.ETag, time.Minute)
 		check(t, err)

@@ -42,7 +42,7 @@ func contents(t *testing.T, s objstore.Store) map[string]string {
 // prepare uploads text in parts of one byte, and returns the token for Complete.
 func prepare(t *testing.T, w objstore.PartWriter, key, text string) string {
 	t.Helper()
-	token, err := w.Begin(t.Context(), key, "")
+	token, err := w.Begin(t.Context(), key, "", objstore.Saved{})
 	check(t, err)
 	tags := make([]string, len(text))
 	for i := range tags {
@@ -106,16 +106,16 @@ func (m model) change(text string) {
 		check(m, w.Abort(ctx, key, token))
 		if m.defects.countsBlocks && !succeeds && m.current(key) == "" { // a commit discards the blocks
 			_, putErr := w.Complete(ctx, key, prepare(m.T, w, key, text), "")
-			check(m, errors.Join(putErr, w.Delete(ctx, key, "")))
+			check(m, errors.Join(putErr, w.Delete(ctx, key, "", objstore.AnyObject)))
 		}
 	case op == "copy" && other != key && m.current(other) != "":
 		text = m.text[other]
 		info, err = w.Copy(ctx, objstore.Info{Key: other, ETag: m.current(other)}, key, previous)
 	case op == "delete":
 		succeeds = succeeds || previous == "" || m.current(key) == ""
-		err = w.Delete(ctx, key, previous)
+		err = w.Delete(ctx, key, previous, objstore.AnyObject)
 	default:
-		info, err = w.Put(ctx, key, section(text), previous)
+		info, err = w.Put(ctx, key, section(text), previous, objstore.Saved{})
 	}
 	if (succeeds && err != nil) || (!succeeds && !errors.Is(err, objstore.ErrChanged)) {
 		m.Fatalf("%s %q at %q, if it is %q: %v", op, key, m.current(key), previous, err)
@@ -169,7 +169,7 @@ func testMoveDir(t *testing.T, s *cloud.Store) {
 	large := string(objstoretest.Bytes(1, objstore.MinPartBytes+1))
 	want := map[string]string{"done/": "", "done/empty/": "", "done/z-shard": large, "done/a-marker": "ok"}
 	for position, name := range []string{"z-shard", "a-marker"} {
-		_, err := w.At(uint64(position), made).Put(ctx, "tmp/"+name, section(want["done/"+name]), "")
+		_, err := w.At(uint64(position), made).Put(ctx, "tmp/"+name, section(want["done/"+name]), "", objstore.Saved{})
 		check(t, err)
 	}
 	moved, err := w.MoveDir(ctx, "tmp/", "done/", objstoretest.Unguarded)
@@ -191,7 +191,7 @@ func testLinks(t *testing.T, s *cloud.Store) {
 	check(t, err)
 	_, err = w.Move(t.Context(), link, "moved", "")
 	check(t, err)
-	_, err = w.Put(t.Context(), "file", io.NewSectionReader(objstore.LinkContent(target), 0, objstore.LinkBytes), "")
+	_, err = w.Put(t.Context(), "file", io.NewSectionReader(objstore.LinkContent(target), 0, objstore.LinkBytes), "", objstore.Saved{})
 	check(t, err)
 	for key, want := range map[string]string{"moved": target, "file": ""} {
 		if info, err := s.Head(t.Context(), key); err != nil || info.LinkTarget != want {
@@ -246,7 +246,7 @@ func TestGCSAbortsOnlyOldParts(t *testing.T) {
 	f := newFakeGCS()
 	s := serve(t, "gs", tokenKey, f.ServeHTTP)
 	ctx, w := t.Context(), newWriter(s)
-	_, err := w.Put(ctx, "kept", section("data"), "")
+	_, err := w.Put(ctx, "kept", section("data"), "", objstore.Saved{})
 	check(t, err)
 	prepare(t, w, "k", "abc")
 	if page, err := s.List(ctx, objstore.ListRequest{Delimiter: "/", Limit: 1}); len(page.Objects) != 1 {
@@ -313,7 +313,7 @@ func TestAzureRemovesFolderBlobs(t *testing.T) {
 			w.Header().Set("Content-Length", "0")
 			w.Header().Set("ETag", `"7"`)
 		})
-		check(t, newWriter(s).RemoveDir(t.Context(), "dir/"))
+		check(t, newWriter(s).RemoveDir(t.Context(), "dir/", objstore.AnyObject))
 		if got := strings.Join(deleted, " "); got != want {
 			t.Errorf("folder = %t: deleted %s, want %s", isFolder, got, want)
 		}
@@ -411,7 +411,7 @@ func TestAzureWrites(t *testing.T) {
 			w.Header().Set("ETag", `"7"`)
 			w.WriteHeader(http.StatusCreated)
 		})
-		_, err := newWriter(s).Put(t.Context(), "k", section(string(objstoretest.Bytes(1, 100_000))), "")
+		_, err := newWriter(s).Put(t.Context(), "k", section(string(objstoretest.Bytes(1, 100_000))), "", objstore.Saved{})
 		if !errors.Is(err, want) {
 			t.Errorf("hierarchical = %t: %v, want %v", hierarchical, err, want)
 		}

@@ -12,10 +12,10 @@ import (
 	"github.com/shardwell/shardwell/objstore"
 )
 
-// modeOf returns the permissions of a file that is stored with ctx. The umask or the directory's default ACL decides
+// modeOf returns the permissions of a file that is being stored. The umask or the directory's default ACL decides
 // which of its readers may write.
-func modeOf(ctx context.Context) uint32 {
-	mode := objstore.SavedWith(ctx).Mode
+func modeOf(saved objstore.Saved) uint32 {
+	mode := saved.Mode
 	if mode == 0 {
 		return sharedMode
 	}

@@ -10,12 +10,13 @@ import (
 	"testing"
 
 	"github.com/shardwell/shardwell/base/machinetest"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // A change of mode never grants what the program has not added, or what the umask forbids at that time.
 func TestSetModeGrantsOnlyWhatWasAdded(t *testing.T) {
 	w, root := newWriter(t)
-	if _, err := w.Put(t.Context(), "f", section("data"), ""); err != nil {
+	if _, err := w.Put(t.Context(), "f", section("data"), "", objstore.Saved{}); err != nil {
 		t.Fatal(err)
 	}
 	defer syscall.Umask(syscall.Umask(0))
@@ -40,7 +41,7 @@ func TestSetModeGrantsOnlyWhatWasAdded(t *testing.T) {
 
 func TestLinkOverAPrivateFileStaysReadable(t *testing.T) {
 	w, root := newWriter(t)
-	old, oldErr := w.Put(t.Context(), "f", section("data"), "")
+	old, oldErr := w.Put(t.Context(), "f", section("data"), "", objstore.Saved{})
 	link, err := w.PutLink(t.Context(), "new", "target", "")
 	before, statErr := os.Stat(root + "/new")
 	if err := errors.Join(oldErr, err, statErr, os.Chmod(root+"/f", 0o600)); err != nil {
@@ -62,8 +63,8 @@ func TestSquashedRootRenamesAnotherUsersFile(t *testing.T) {
 		machinetest.Skip(t, "root")
 	}
 	w, root := newWriter(t)
-	old, oldErr := w.Put(t.Context(), "old", section("data"), "")
-	next, err := w.Put(t.Context(), "next", section("data"), "")
+	old, oldErr := w.Put(t.Context(), "old", section("data"), "", objstore.Saved{})
+	next, err := w.Put(t.Context(), "next", section("data"), "", objstore.Saved{})
 	err = errors.Join(oldErr, err, os.Chmod(root+"/old", 0o600), os.Chmod(root+"/next", 0o644), os.Chmod(root, 0o777))
 	if err != nil {
 		t.Fatal(err)

@@ -20,8 +20,7 @@ const (
 )
 
 // markOpened records when the program opened f. It returns the access time that f needs for that, or the zero time.
-func markOpened(ctx context.Context, f *os.File) time.Time {
-	saved := objstore.SavedWith(ctx)
+func markOpened(f *os.File, saved objstore.Saved) time.Time {
 	if saved.Opened.IsZero() || unix.Fsetxattr(int(f.Fd()), openedXattr, []byte(saved.OpenedText()), 0) == nil {
 		return time.Time{}
 	}

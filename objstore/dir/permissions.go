@@ -197,9 +197,8 @@ func inherit(f *os.File, old location, mask uint32) (bool, error) {
 }
 
 // setUp gives the new file f the permissions of old, or if there is no such file, those that its program has chosen.
-func (w *Writer) setUp(ctx context.Context, f *os.File, old location, mode uint32) error {
+func (w *Writer) setUp(f *os.File, old location, mode uint32, chosen objstore.PermissionChange) error {
 	isReplacement, err := inherit(f, old, mode|0o111)
-	chosen := objstore.SavedWith(ctx).Chosen
 	if err != nil || isReplacement || chosen.Fields == 0 || w.tenant != nil {
 		return err
 	}

@@ -59,11 +59,11 @@ func TestReplacementKeepsOwnerModeAndACL(t *testing.T) {
 	w, root := newWriter(t)
 	in := dir.Inspector(root)
 	ctx := t.Context()
-	info, err := w.Put(ctx, "f", section("data"), "")
+	info, err := w.Put(ctx, "f", section("data"), "", objstore.Saved{})
 	must(t, err)
 	rng := rand.New(rand.NewPCG(2, 0))
 	for i := range 20 {
-		upload, err := w.Put(ctx, objstore.TempPrefix+"early", section("data"), "")
+		upload, err := w.Put(ctx, objstore.TempPrefix+"early", section("data"), "", objstore.Saved{})
 		must(t, err)
 		protect(t, rng, root+"/f")
 		before, err := in.Status("f", "")
@@ -72,7 +72,7 @@ func TestReplacementKeepsOwnerModeAndACL(t *testing.T) {
 			info, err = w.Complete(ctx, "f", upload.Key, info.ETag)
 		} else {
 			must(t, w.Abort(ctx, "f", upload.Key))
-			info, err = w.Put(ctx, "f", section("data"), info.ETag)
+			info, err = w.Put(ctx, "f", section("data"), info.ETag, objstore.Saved{})
 		}
 		must(t, err)
 		if after, err := in.Status("f", ""); err != nil || after != before {
@@ -90,7 +90,7 @@ func TestOpenTimeWithoutExtendedAttributes(t *testing.T) {
 	s := open(t, root)
 	w := s.Writer(new(objstore.WriteStats))
 	for key, opened := range map[string]time.Time{"marked": time.Now().Add(-time.Minute), "plain": {}} {
-		info, err := w.Put(objstore.WithSaved(t.Context(), objstore.Saved{Opened: opened}), key, section("data"), "")
+		info, err := w.Put(t.Context(), key, section("data"), "", objstore.Saved{Opened: opened})
 		must(t, err)
 		_, err = read(s, info)
 		must(t, err)

@@ -99,9 +99,8 @@ func (w *Writer) Swap(ctx context.Context, key string, data []byte, previous str
 		}
 		temp := location{dst.dir, objstore.TempPrefix + rand.Text()}
 		defer temp.remove()
-		if err := w.create(
-			ctx, temp, dst, io.NewSectionReader(bytes.NewReader(data), 0, int64(len(data))), privateMode, nil,
-		); err != nil {
+		content := io.NewSectionReader(bytes.NewReader(data), 0, int64(len(data)))
+		if err := w.create(ctx, temp, dst, newFile{content: content, mode: privateMode}); err != nil {
 			return err
 		}
 		if previous == "" {
@@ -151,7 +150,8 @@ func (w *Writer) Prepare(ctx context.Context, u objstore.Upload) (token string, 
 			if path.Dir(token) == path.Dir(u.Key) {
 				old.name = path.Base(u.Key)
 			}
-			err := w.create(ctx, temp, old, io.NewSectionReader(u.Open(), 0, u.Size), modeOf(ctx), u.Progress)
+			content := io.NewSectionReader(u.Open(), 0, u.Size)
+			err := w.create(ctx, temp, old, newFile{content, modeOf(u.Saved), u.Saved, u.Progress})
 			if err != nil {
 				temp.remove()
 			}
@@ -173,7 +173,9 @@ func (w *Writer) Complete(ctx context.Context, key, token, previous string) (obj
 }
 
 // Abort implements [objstore.Uploader].
-func (w *Writer) Abort(ctx context.Context, _, token string) error { return w.Delete(ctx, token, "") }
+func (w *Writer) Abort(ctx context.Context, _, token string) error {
+	return w.Delete(ctx, token, "", objstore.AnyObject)
+}
 
 // Copy implements [objstore.Publisher] with a hard link.
 func (w *Writer) Copy(_ context.Context, from objstore.Info, to, previous string) (objstore.Info, error) {

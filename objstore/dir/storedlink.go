@@ -80,7 +80,7 @@ func (s *Store) getLink(ctx context.Context, key, etag string, off, n int64) (io
 // PutLink implements [objstore.Namespace].
 func (w *Writer) PutLink(ctx context.Context, key, target, previous string) (objstore.Info, error) {
 	content := io.NewSectionReader(objstore.LinkContent(target), 0, objstore.LinkBytes)
-	info, err := w.put(ctx, key, content, sharedMode|unix.S_ISVTX, previous)
+	info, err := w.put(ctx, key, newFile{content: content, mode: sharedMode | unix.S_ISVTX}, previous)
 	info.LinkTarget = target
 	return info, err
 }

@@ -63,12 +63,15 @@ func TestTenantWritesMatchKernel(t *testing.T) {
 	ctx := t.Context()
 	const key = "a/b/f"
 	operations := []func(objstore.Info) error{
-		func(old objstore.Info) error { _, err := w.Put(ctx, key, section("new"), old.ETag); return err },
+		func(old objstore.Info) error {
+			_, err := w.Put(ctx, key, section("new"), old.ETag, objstore.Saved{})
+			return err
+		},
 		func(old objstore.Info) error { _, err := w.Move(ctx, old, "moved", ""); return err },
 		func(old objstore.Info) error { _, err := w.Copy(ctx, old, "moved", ""); return err },
-		func(old objstore.Info) error { return w.Delete(ctx, key, old.ETag) },
+		func(old objstore.Info) error { return w.Delete(ctx, key, old.ETag, objstore.AnyObject) },
 		func(old objstore.Info) error {
-			own, err := w.Put(ctx, "moved", section("new"), "")
+			own, err := w.Put(ctx, "moved", section("new"), "", objstore.Saved{})
 			if err == nil {
 				_, err = w.Move(ctx, own, key, old.ETag)
 			}
@@ -105,8 +108,8 @@ func TestTenantIsNeverRoot(t *testing.T) {
 	machinetest.Need(t, machinetest.OtherUsers)
 	w, root := tenantWriter(t, 0)
 	err := errors.Join(os.WriteFile(root+"/private", nil, 0o644), w.MakeDir(t.Context(), "d/"))
-	created, putErr := w.Put(t.Context(), "d/f", section("first"), "")
-	_, replaceErr := w.Put(t.Context(), "d/f", section("second"), created.ETag)
+	created, putErr := w.Put(t.Context(), "d/f", section("first"), "", objstore.Saved{})
+	_, replaceErr := w.Put(t.Context(), "d/f", section("second"), created.ETag, objstore.Saved{})
 	err = errors.Join(err, putErr, replaceErr)
 	if err != nil {
 		t.Fatal(err)
@@ -116,7 +119,7 @@ func TestTenantIsNeverRoot(t *testing.T) {
 			t.Errorf("%s: %+v, %v; want owner 65533", name, info, err)
 		}
 	}
-	if err := w.Delete(t.Context(), "private", ""); !errors.Is(err, objstore.ErrPermission) {
+	if err := w.Delete(t.Context(), "private", "", objstore.AnyObject); !errors.Is(err, objstore.ErrPermission) {
 		t.Errorf("deleting root's file: %v", err)
 	}
 }

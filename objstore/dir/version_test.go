@@ -52,7 +52,7 @@ func TestStampsChangeVersionsButBreakNoRequest(t *testing.T) {
 			t.Errorf("after a chmod, %q reads %q, %v", info.ETag, got, err)
 		}
 	}
-	stored, err := s.Writer(new(objstore.WriteStats)).Put(t.Context(), "f", section("own"), current.ETag)
+	stored, err := s.Writer(new(objstore.WriteStats)).Put(t.Context(), "f", section("own"), current.ETag, objstore.Saved{})
 	if err != nil || stored != head() || chunk.WithoutTime(stored.ETag) == unstamped.ETag {
 		t.Errorf("stored %+v, %v; found %+v", stored, err, head())
 	}
@@ -63,7 +63,7 @@ func TestDanglingLinkCanBeDeleted(t *testing.T) {
 	must(t, os.Symlink("missing", root+"/link"))
 	info, err := open(t, root).Head(t.Context(), "link")
 	must(t, err)
-	must(t, w.Delete(t.Context(), "link", info.ETag))
+	must(t, w.Delete(t.Context(), "link", info.ETag, objstore.AnyObject))
 	if _, err := os.Lstat(root + "/link"); err == nil {
 		t.Error("the link remains")
 	}

@@ -204,18 +204,25 @@ func (w *Writer) replace(src, dst location, from, key, previous string) (err err
 
 // Put implements [objstore.Writer].
 func (w *Writer) Put(
-	ctx context.Context, key string, content *io.SectionReader, previous string,
+	ctx context.Context, key string, content *io.SectionReader, previous string, saved objstore.Saved,
 ) (objstore.Info, error) {
-	return w.put(ctx, key, content, modeOf(ctx), previous)
+	return w.put(ctx, key, newFile{content: content, mode: modeOf(saved), saved: saved}, previous)
 }
 
-func (w *Writer) put(
-	ctx context.Context, key string, content *io.SectionReader, mode uint32, previous string,
-) (info objstore.Info, err error) {
+// A newFile describes a file that is about to be written.
+type newFile struct {
+	content *io.SectionReader
+	// mode bounds the permissions, except for the execute bits of a replaced file and a mode that the program has set.
+	mode     uint32
+	saved    objstore.Saved
+	progress func(int64) // may be nil
+}
+
+func (w *Writer) put(ctx context.Context, key string, file newFile, previous string) (info objstore.Info, err error) {
 	err = w.at(key, func(dst location) error {
 		temp := location{dst.dir, objstore.TempPrefix + rand.Text()}
 		defer temp.remove()
-		if err := w.create(ctx, temp, dst, content, mode, nil); err != nil {
+		if err := w.create(ctx, temp, dst, file); err != nil {
 			return err
 		}
 		stat, err := w.store.root.Lstat(path.Join(path.Dir(key), temp.name))
@@ -236,28 +243,26 @@ func (w *Writer) CheckPut(key string) error {
 	})
 }
 
-// create writes and syncs the file temp, which will replace old. temp gets no permissions beyond mode, except for the
-// execute bits of old and a mode that the program has set. progress may be nil.
-func (w *Writer) create(
-	ctx context.Context, temp, old location, content *io.SectionReader, mode uint32, progress func(int64),
-) error {
-	f, err := temp.openWithMode(unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL, mode)
+// create writes and syncs the file temp, which will replace old.
+func (w *Writer) create(ctx context.Context, temp, old location, file newFile) error {
+	f, err := temp.openWithMode(unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL, file.mode)
 	if err != nil {
 		return err
 	}
 	err = w.tenant.adopt(int(f.Fd()), temp.dir)
-	if err == nil && mode&unix.S_ISVTX != 0 {
+	if err == nil && file.mode&unix.S_ISVTX != 0 {
 		err = markLink(f)
 	} else if err == nil {
-		err = w.setUp(ctx, f, old, mode)
+		err = w.setUp(f, old, file.mode, file.saved.Chosen)
 	}
 	if err == nil {
-		err = w.fill(ctx, f, content, progress)
+		err = w.fill(ctx, f, file)
 	}
 	return errors.Join(err, f.Close())
 }
 
-func (w *Writer) fill(ctx context.Context, f *os.File, content *io.SectionReader, progress func(int64)) error {
+func (w *Writer) fill(ctx context.Context, f *os.File, file newFile) error {
+	content := file.content
 	buf := make([]byte, min(copyStepBytes, content.Size()))
 	for off := int64(0); off < content.Size(); off += copyStepBytes {
 		p := buf[:min(copyStepBytes, content.Size()-off)]
@@ -271,14 +276,14 @@ func (w *Writer) fill(ctx context.Context, f *os.File, content *io.SectionReader
 			return err
 		}
 		w.stats.Bytes.Add(int64(len(p)))
-		if progress != nil {
-			progress(int64(len(p)))
+		if file.progress != nil {
+			file.progress(int64(len(p)))
 		}
 	}
 	// Inode numbers are reused and the kernel's timestamps are coarse, so two versions could
 	// otherwise get the same ETag.
 	now := time.Now()
-	accessed := cmp.Or(markOpened(ctx, f), now)
+	accessed := cmp.Or(markOpened(f, file.saved), now)
 	times := []unix.Timeval{unix.NsecToTimeval(accessed.UnixNano()), unix.NsecToTimeval(now.UnixNano())}
 	return errors.Join(unix.Futimes(int(f.Fd()), times), f.Sync())
 }
@@ -301,7 +306,7 @@ func (w *Writer) Move(_ context.Context, from objstore.Info, to, previous string
 }
 
 // Delete implements [objstore.Writer].
-func (w *Writer) Delete(_ context.Context, key, version string) error {
+func (w *Writer) Delete(_ context.Context, key, version string, _ objstore.Target) error {
 	return ignoreMissing(w.at(key, func(l location) error {
 		l.lock()
 		if version != "" {
@@ -372,7 +377,7 @@ func (w *Writer) makeDir(dir string, mode uint32) error {
 }
 
 // RemoveDir implements [objstore.Writer]. It also aborts any unfinished uploads in dir.
-func (w *Writer) RemoveDir(ctx context.Context, dir string) error {
+func (w *Writer) RemoveDir(ctx context.Context, dir string, _ objstore.Target) error {
 	return ignoreMissing(w.at(dir, func(l location) error {
 		if err := w.AbortUploads(ctx, dir, time.Now()); err != nil {
 			return err
@@ -385,7 +390,7 @@ func (w *Writer) RemoveDir(ctx context.Context, dir string) error {
 func (w *Writer) MoveDir(ctx context.Context, from, to string, _ objstore.Guard) (moved []objstore.Moved, err error) {
 	err = w.walk(ctx, from, func(key string, stat fs.FileInfo) error {
 		if objstore.IsTransient(key) {
-			return w.Delete(ctx, key, "")
+			return w.Delete(ctx, key, "", objstore.AnyObject)
 		}
 		newKey := to + strings.TrimPrefix(key, from)
 		moved = append(moved, objstore.Moved{From: w.store.infoOf(key, stat), To: w.store.infoOf(newKey, stat)})
@@ -408,7 +413,7 @@ func (w *Writer) AbortUploads(ctx context.Context, dir string, before time.Time)
 		if !strings.HasPrefix(stat.Name(), objstore.TempPrefix) || !stat.ModTime().Before(before) {
 			return nil
 		}
-		err := w.Delete(ctx, key, "")
+		err := w.Delete(ctx, key, "", objstore.AnyObject)
 		if w.tenant != nil && errors.Is(err, objstore.ErrPermission) {
 			return nil // another user's upload
 		}

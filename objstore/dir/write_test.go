@@ -21,8 +21,8 @@ func TestFailedPutChangesNothing(t *testing.T) {
 	defer s.Close()
 	w := s.Writer(new(objstore.WriteStats))
 	content := func(text string) *io.SectionReader { return io.NewSectionReader(strings.NewReader(text), 0, 4) }
-	old, oldErr := w.Put(ctx, "f", content("past"), "")
-	current, err := w.Put(ctx, "f", content("good"), old.ETag)
+	old, oldErr := w.Put(ctx, "f", content("past"), "", objstore.Saved{})
+	current, err := w.Put(ctx, "f", content("good"), old.ETag, objstore.Saved{})
 	err = errors.Join(oldErr, err, os.Symlink(".", root+"/link"), os.WriteFile(root+"/"+objstore.TempPrefix+"abandoned", nil, 0o600))
 	err = errors.Join(err, w.AbortUploads(ctx, "", time.Now().Add(time.Hour)))
 	if err != nil {
@@ -38,7 +38,7 @@ func TestFailedPutChangesNothing(t *testing.T) {
 		{"f", "cut", current.ETag, io.EOF},
 		{"link/f", "lost", current.ETag, objstore.ErrPermission},
 	} {
-		if _, err := w.Put(ctx, tt.key, content(tt.content), tt.previous); !errors.Is(err, tt.want) {
+		if _, err := w.Put(ctx, tt.key, content(tt.content), tt.previous, objstore.Saved{}); !errors.Is(err, tt.want) {
 			t.Errorf("%+v: error = %v", tt, err)
 		}
 		data, _ := os.ReadFile(root + "/f")
@@ -64,12 +64,12 @@ func section(text string) *io.SectionReader {
 
 func TestPutKeepsPermissions(t *testing.T) {
 	w, root := newWriter(t)
-	old, err := w.Put(t.Context(), "f", section("old"), "")
+	old, err := w.Put(t.Context(), "f", section("old"), "", objstore.Saved{})
 	err = errors.Join(err, os.Chmod(root+"/f", 0o700|os.ModeSetuid))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := w.Put(t.Context(), "f", section("new"), old.ETag); err != nil {
+	if _, err := w.Put(t.Context(), "f", section("new"), old.ETag, objstore.Saved{}); err != nil {
 		t.Fatal(err)
 	}
 	if info, err := os.Stat(root + "/f"); err != nil || info.Mode() != 0o700 {
@@ -81,7 +81,7 @@ func TestPutKeepsPermissions(t *testing.T) {
 func TestMoveExcludesPut(t *testing.T) {
 	for range 30 {
 		w, _ := newWriter(t)
-		old, err := w.Put(t.Context(), "a", section("old"), "")
+		old, err := w.Put(t.Context(), "a", section("old"), "", objstore.Saved{})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -90,7 +90,7 @@ func TestMoveExcludesPut(t *testing.T) {
 			_, err := w.Move(t.Context(), old, "b", "")
 			moved <- err
 		}()
-		_, putErr := w.Put(t.Context(), "a", section("new"), old.ETag)
+		_, putErr := w.Put(t.Context(), "a", section("new"), old.ETag, objstore.Saved{})
 		if moveErr := <-moved; (putErr == nil) == (moveErr == nil) {
 			t.Fatalf("Put = %v, Move = %v, want one error", putErr, moveErr)
 		}

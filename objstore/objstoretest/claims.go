@@ -68,18 +68,19 @@ func testClaimDir(t *testing.T, w objstore.Publisher) {
 	claim("loser", false, objstore.ErrChanged)
 	claim("loser", true, objstore.ErrChanged)
 	claim("winner", true, nil)
-	wantError(t, "remove", w.RemoveDir(t.Context(), "claimed/"), nil)
+	wantError(t, "remove", w.RemoveDir(t.Context(), "claimed/", objstore.AnyObject), nil)
 	claim("next", false, nil)
 }
 
 func putText(ctx context.Context, w objstore.Publisher, key string) (objstore.Info, error) {
-	return w.Put(ctx, key, io.NewSectionReader(strings.NewReader(key), 0, int64(len(key))), "")
+	return w.Put(ctx, key, io.NewSectionReader(strings.NewReader(key), 0, int64(len(key))), "", objstore.Saved{})
 }
 
 func testTimes(t *testing.T, s objstore.Store, w objstore.Publisher) {
 	ctx := t.Context()
 	opened := time.Unix(1e9, 123456789)
-	_, err := putText(objstore.WithSaved(ctx, objstore.Saved{Opened: opened}), w, "times/0")
+	content := io.NewSectionReader(strings.NewReader("data"), 0, 4)
+	_, err := w.Put(ctx, "times/0", content, "", objstore.Saved{Opened: opened})
 	wantError(t, "put", err, nil)
 	got, err := w.OpenedAt(ctx, "times/0")
 	if err != nil || !got.Equal(opened) {

@@ -47,7 +47,7 @@ func TestWritesShareTheLimitsOfReads(t *testing.T) {
 	var group sync.WaitGroup
 	for i := range writers {
 		group.Go(func() {
-			if _, err := w.Put(t.Context(), fmt.Sprint(i), content, ""); err != nil {
+			if _, err := w.Put(t.Context(), fmt.Sprint(i), content, "", objstore.Saved{}); err != nil {
 				t.Error(err)
 			}
 		})
@@ -79,7 +79,7 @@ func TestStuckWritesBlockOnlyTheirTenant(t *testing.T) {
 	put := func(tenant, key string) error {
 		w, err := p.TenantWriter(objstore.Bucket{Origin: server.URL, Name: "data"}, chunk.NodeIdentity, tenant)
 		if err == nil {
-			_, err = w.Put(ctx, key, io.NewSectionReader(strings.NewReader("x"), 0, 1), "")
+			_, err = w.Put(ctx, key, io.NewSectionReader(strings.NewReader("x"), 0, 1), "", objstore.Saved{})
 		}
 		return err
 	}

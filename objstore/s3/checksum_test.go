@@ -71,7 +71,7 @@ func servePartRule(t *testing.T, https bool, rule partRule) (*s3.Writer, *atomic
 }
 
 func sendOnePart(t *testing.T, w *s3.Writer, content io.ReaderAt) error {
-	token, err := w.Begin(t.Context(), "k", "")
+	token, err := w.Begin(t.Context(), "k", "", objstore.Saved{})
 	if err == nil {
 		_, err = w.PutPart(t.Context(), "k", token, objstore.Part{Number: 1, Offset: 7, Size: 300_000}, content)
 	}

@@ -194,7 +194,7 @@ func writeAs(ctx context.Context, w objstore.Publisher, kind, text, previous str
 	content := section([]byte(text))
 	switch kind {
 	case "put":
-		return w.Put(ctx, "key", content, previous)
+		return w.Put(ctx, "key", content, previous, objstore.Saved{})
 	case "complete":
 		open := func() io.ReaderAt { return content }
 		token, err := w.Prepare(ctx, objstore.Upload{Key: "key", Size: content.Size(), Open: open})
@@ -203,13 +203,13 @@ func writeAs(ctx context.Context, w objstore.Publisher, kind, text, previous str
 		}
 		return w.Complete(ctx, "key", token, previous)
 	case "copy":
-		source, err := w.Put(ctx, text, content, "")
+		source, err := w.Put(ctx, text, content, "", objstore.Saved{})
 		if err != nil {
 			return objstore.Info{}, err
 		}
 		return w.Copy(ctx, source, "key", previous)
 	}
-	return objstore.Info{}, w.Delete(ctx, "key", previous)
+	return objstore.Info{}, w.Delete(ctx, "key", previous, objstore.AnyObject)
 }
 
 // A probe during a fault returns the true capabilities or none.
@@ -260,7 +260,7 @@ func checkRecreation(t *testing.T, w objstore.Publisher) {
 		if _, err := writeAs(t.Context(), w, kind, "second", ""); !errors.Is(err, objstore.ErrChanged) {
 			t.Errorf("%s of an existing key: %v, want ErrChanged", kind, err)
 		}
-		check(t, w.Delete(t.Context(), "key", ""))
+		check(t, w.Delete(t.Context(), "key", "", objstore.AnyObject))
 	}
 }
 
@@ -292,7 +292,7 @@ func TestRetryRepeatsTheCheck(t *testing.T) {
 		}
 		writeError(w, 500, "InternalError", "")
 	})
-	_, err := s.probed(t).Put(t.Context(), "key", section([]byte("loser")), "")
+	_, err := s.probed(t).Put(t.Context(), "key", section([]byte("loser")), "", objstore.Saved{})
 	if !errors.Is(err, objstore.ErrChanged) {
 		t.Errorf("Put: %v, want ErrChanged", err)
 	}
@@ -311,7 +311,7 @@ func TestUnknownOutcomeIsNoConflict(t *testing.T) {
 			next.ServeHTTP(w, r)
 		}
 	})
-	_, err := s.writer.Put(t.Context(), "key", section([]byte("data")), "")
+	_, err := s.writer.Put(t.Context(), "key", section([]byte("data")), "", objstore.Saved{})
 	if err == nil || objstore.IsPermanent(err) {
 		t.Errorf("Put: %v, want a transient error", err)
 	}

@@ -31,7 +31,7 @@ func TestSpoiledUploadStartsAgain(t *testing.T) {
 		}
 		next.ServeHTTP(w, r)
 	})
-	info, err := s.writer.Put(t.Context(), "key", filled(twoParts), "")
+	info, err := s.writer.Put(t.Context(), "key", filled(twoParts), "", objstore.Saved{})
 	if n := completions.Swap(0); err != nil || n != 2 {
 		t.Fatalf("Put: %v after %d completions, want success after 2", err, n)
 	}
@@ -57,7 +57,7 @@ func TestLastingConflictIsNotRetriedForever(t *testing.T) {
 			}
 			next.ServeHTTP(w, r)
 		})
-		_, err := s.store.Writer(retryFor(time.Minute)).Put(t.Context(), "key", filled(1), "")
+		_, err := s.store.Writer(retryFor(time.Minute)).Put(t.Context(), "key", filled(1), "", objstore.Saved{})
 		if !errors.Is(err, want) {
 			t.Errorf("%s: error = %v, want %v", code, err, want)
 		}
@@ -67,11 +67,11 @@ func TestLastingConflictIsNotRetriedForever(t *testing.T) {
 func TestConditionOnDeletedKey(t *testing.T) {
 	for name, dialect := range s3test.Dialects() {
 		w := newStandIn(t, dialect, nil).probed(t)
-		info, err := w.Put(t.Context(), "key", filled(1), "")
+		info, err := w.Put(t.Context(), "key", filled(1), "", objstore.Saved{})
 		check(t, err)
-		check(t, w.Delete(t.Context(), "key", info.ETag))
-		check(t, w.Delete(t.Context(), "key", info.ETag))
-		if _, err := w.Put(t.Context(), "key", filled(2), info.ETag); !errors.Is(err, objstore.ErrChanged) {
+		check(t, w.Delete(t.Context(), "key", info.ETag, objstore.AnyObject))
+		check(t, w.Delete(t.Context(), "key", info.ETag, objstore.AnyObject))
+		if _, err := w.Put(t.Context(), "key", filled(2), info.ETag, objstore.Saved{}); !errors.Is(err, objstore.ErrChanged) {
 			t.Errorf("%s: Put over a deleted version: %v", name, err)
 		}
 	}
@@ -97,7 +97,7 @@ func TestReplacedCompletionMayHaveBeenStored(t *testing.T) {
 				writeError(w, retryStatus, "InvalidPart", "")
 			}
 		})
-		_, err := s.writer.Put(t.Context(), "key", filled(twoParts), "")
+		_, err := s.writer.Put(t.Context(), "key", filled(twoParts), "", objstore.Saved{})
 		if !errors.Is(err, objstore.ErrChanged) || !errors.Is(err, objstore.ErrMaybeStored) {
 			t.Errorf("retry with status %d: %v, want a conflict that may have been stored", retryStatus, err)
 		}

@@ -63,14 +63,16 @@ func summarize(f *fake) []string {
 // Each write sends exactly these requests, also if they have to be amended.
 func TestWriteRequests(t *testing.T) {
 	put := func(w *s3.Writer, key string, size int) error {
-		_, err := w.Put(t.Context(), key, section(make([]byte, size)), "v0")
+		_, err := w.Put(t.Context(), key, section(make([]byte, size)), "v0", objstore.Saved{})
 		return err
 	}
 	copyVersion := func(w *s3.Writer, key string, _ int) error {
 		from := objstore.Info{Key: key, ETag: chunk.Version{ETag: "v1", ID: "a+b"}.String()}
 		return w.CopyFrom(t.Context(), "data", from, key)
 	}
-	remove := func(w *s3.Writer, key string, _ int) error { return w.Delete(t.Context(), key, "v1") }
+	remove := func(w *s3.Writer, key string, _ int) error {
+		return w.Delete(t.Context(), key, "v1", objstore.AnyObject)
+	}
 	for name, c := range map[string]struct {
 		write func(w *s3.Writer, key string, size int) error
 		size  int

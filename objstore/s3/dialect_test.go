@@ -288,9 +288,9 @@ func TestBackslashTraversalIsNotSent(t *testing.T) {
 		_, errs["Get"] = s.Get(ctx, key, "v", 0, 1)
 		_, errs["List"] = s.List(ctx, objstore.ListRequest{Prefix: key + "/"})
 		_, errs["Presign"] = s.Presign(ctx, key, "v", time.Minute)
-		errs["Delete"] = writer.Delete(ctx, key, "")
+		errs["Delete"] = writer.Delete(ctx, key, "", objstore.AnyObject)
 		errs["MakeDir"] = writer.MakeDir(ctx, key+"/")
-		_, errs["Put"] = writer.Put(ctx, key, io.NewSectionReader(strings.NewReader("x"), 0, 1), "")
+		_, errs["Put"] = writer.Put(ctx, key, io.NewSectionReader(strings.NewReader("x"), 0, 1), "", objstore.Saved{})
 		for op, err := range errs {
 			if !errors.Is(err, objstore.ErrInvalid) {
 				t.Errorf("%s(%q): %v, want ErrInvalid", op, key, err)

@@ -85,7 +85,7 @@ func TestAbandonedRequestWithoutConditionIsReset(t *testing.T) {
 		}
 		cfg.Endpoint = server.URL
 		w := newStore(t, cfg).Writer(retryFor(time.Minute))
-		err := w.Using(objstore.Capabilities{objstore.DeleteVersion: objstore.Unenforced}).Delete(ctx, "key", "v")
+		err := w.Using(objstore.Capabilities{objstore.DeleteVersion: objstore.Unenforced}).Delete(ctx, "key", "v", objstore.AnyObject)
 		if ctx.Err() == nil {
 			t.Fatalf("%s: Delete sent no request: %v", scheme, err)
 		}

@@ -302,16 +302,16 @@ func testWrites(t *testing.T, target objstoretest.Target, lacks writeDefect) {
 	for _, size := range []int{100, twoParts} {
 		data := objstoretest.Bytes(1, size)
 		key := fmt.Sprint("a b+ü/", size)
-		info, err := w.Put(ctx, key, section(data), "")
+		info, err := w.Put(ctx, key, section(data), "", objstore.Saved{})
 		check(t, err)
-		info, err = w.Put(ctx, key, section(data), info.ETag)
+		info, err = w.Put(ctx, key, section(data), info.ETag, objstore.Saved{})
 		check(t, err)
 		if !lacks.partCopies || size < twoParts {
 			info, err = w.Move(ctx, info, key+" moved", "")
 			check(t, err)
 		}
 		wantContent(t, s, info, string(data))
-		check(t, w.Delete(ctx, info.Key, info.ETag))
+		check(t, w.Delete(ctx, info.Key, info.ETag, objstore.AnyObject))
 		if _, err := s.Head(ctx, info.Key); !errors.Is(err, objstore.ErrNotExist) {
 			t.Errorf("Head after Delete: %v, want ErrNotExist", err)
 		}
@@ -356,7 +356,7 @@ func testWriteConditions(t *testing.T, target objstoretest.Target, w objstore.Wr
 	check(t, target.Put("existing", []byte("data")))
 	for _, size := range []int{100, twoParts} {
 		for _, stale := range []string{"", "other"} {
-			_, err := w.Put(t.Context(), "existing", section(make([]byte, size)), stale)
+			_, err := w.Put(t.Context(), "existing", section(make([]byte, size)), stale, objstore.Saved{})
 			if !errors.Is(err, objstore.ErrChanged) {
 				t.Errorf("Put of %d bytes over version %q: %v, want ErrChanged", size, stale, err)
 			}

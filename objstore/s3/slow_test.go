@@ -88,7 +88,7 @@ func newSlowWriter(t *testing.T, timeout time.Duration, delay func() time.Durati
 }
 
 func putZeros(ctx context.Context, w *s3.Writer, size int64) error {
-	_, err := w.Put(ctx, "k", io.NewSectionReader(bytes.NewReader(make([]byte, size)), 0, size), "")
+	_, err := w.Put(ctx, "k", io.NewSectionReader(bytes.NewReader(make([]byte, size)), 0, size), "", objstore.Saved{})
 	return err
 }
 
@@ -103,7 +103,7 @@ func TestWriterWaitsForSlowServer(t *testing.T) {
 	}{
 		{"put", func(ctx context.Context, w *s3.Writer) error { return putZeros(ctx, w, 1) }},
 		{"parts", func(ctx context.Context, w *s3.Writer) error { return putZeros(ctx, w, objstore.MinPartBytes+1) }},
-		{"delete", func(ctx context.Context, w *s3.Writer) error { return w.Delete(ctx, "k", "") }},
+		{"delete", func(ctx context.Context, w *s3.Writer) error { return w.Delete(ctx, "k", "", objstore.AnyObject) }},
 		{"load", func(ctx context.Context, w *s3.Writer) error {
 			_, _, err := w.Load(ctx, "k", "", 100)
 			return err

@@ -42,7 +42,7 @@ func TestPutAfterLostResponse(t *testing.T) {
 				object(w, r, "v1", []byte("data"))
 			}
 		})
-		_, err := newWriter(t, f).Put(t.Context(), "k", io.NewSectionReader(strings.NewReader("data"), 0, 4), "")
+		_, err := newWriter(t, f).Put(t.Context(), "k", io.NewSectionReader(strings.NewReader("data"), 0, 4), "", objstore.Saved{})
 		if !errors.Is(err, want) {
 			t.Errorf("error = %v, want %v", err, want)
 		}
@@ -148,8 +148,8 @@ func TestListTreeFollowsPositions(t *testing.T) {
 	lister := w.(objstore.TreeLister)
 	marker := objstore.Upload{Key: "d/marker", Size: 1, Open: func() io.ReaderAt { return content }}
 	_, markerErr := lister.At(16, time.Now()).Prepare(t.Context(), marker)
-	_, unmarkedErr := w.Put(t.Context(), "d/unmarked", content, "")
-	_, dataErr := lister.At(9, time.Now()).Put(t.Context(), "d/data", content, "")
+	_, unmarkedErr := w.Put(t.Context(), "d/unmarked", content, "", objstore.Saved{})
+	_, dataErr := lister.At(9, time.Now()).Put(t.Context(), "d/data", content, "", objstore.Saved{})
 	objects, _, err := lister.ListTree(t.Context(), "d/")
 	var keys []string
 	for _, info := range objects {
@@ -176,7 +176,7 @@ func TestPutWithTrustedETagIsOneRequest(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer s.Close()
-	put, err := s.Writer(retryFor(time.Minute)).Put(t.Context(), "k", io.NewSectionReader(strings.NewReader("data"), 0, 4), "")
+	put, err := s.Writer(retryFor(time.Minute)).Put(t.Context(), "k", io.NewSectionReader(strings.NewReader("data"), 0, 4), "", objstore.Saved{})
 	if err != nil || requests.Load() != 1 {
 		t.Fatalf("%d requests: %v", requests.Load(), err)
 	}

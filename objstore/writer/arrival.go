@@ -57,7 +57,7 @@ func (w *Writer) hide(ctx context.Context, source, dir string) error {
 		return err
 	}
 	if g.isMarked { // a lookup would find that object first
-		if err := w.RemoveDir(ctx, dir); err != nil {
+		if err := w.RemoveDir(ctx, dir, objstore.AnyObject); err != nil {
 			return err
 		}
 	}
@@ -78,14 +78,14 @@ func (w *Writer) reveal(ctx context.Context, dir string, guard objstore.Guard) e
 	if err := guard(ctx); err != nil {
 		return err
 	}
-	if err := w.Delete(ctx, marker, ""); err != nil {
+	if err := w.Delete(ctx, marker, "", objstore.AnyObject); err != nil {
 		return err
 	}
 	if err := guard(ctx); err != nil {
 		return err
 	}
 	return ForEach(ctx, []string{hint, w.cfg.Place.ArrivalSeal(dir)}, func(ctx context.Context, key string) error {
-		return w.Delete(ctx, key, "")
+		return w.Delete(ctx, key, "", objstore.AnyObject)
 	})
 }
 
@@ -141,13 +141,13 @@ func (w *Writer) removeCopies(ctx context.Context, source, dir, aside string, gu
 		if err != nil {
 			return err
 		}
-		return w.Delete(ctx, o.Key, o.ETag)
+		return w.Delete(ctx, o.Key, o.ETag, objstore.AnyObject)
 	})
 	if err != nil {
 		return err
 	}
 	for _, below := range slices.Backward(dirs[1:]) {
-		_ = w.RemoveDir(ctx, below) // it may have entries that stay
+		_ = w.RemoveDir(ctx, below, objstore.AnyObject) // it may have entries that stay
 	}
 	return nil
 }

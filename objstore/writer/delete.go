@@ -16,9 +16,9 @@ import (
 func WriteID(mark string) uint64 { return xxhash.Sum64String(mark) }
 
 // Delete implements [objstore.Writer].
-func (w *Writer) Delete(ctx context.Context, key, version string) error {
+func (w *Writer) Delete(ctx context.Context, key, version string, seen objstore.Target) error {
 	return w.change(ctx, key, func(ctx context.Context) error {
-		err := w.bucket.Delete(w.sparingSuccessors(ctx, key), key, version)
+		err := w.bucket.Delete(w.sparingSuccessors(ctx, key, seen), key, version)
 		if errors.Is(err, objstore.ErrChanged) { // a missing object can also fail the condition
 			_, statErr := w.bucket.Stat(ctx, key)
 			err = cmp.Or(statErr, err)
@@ -31,12 +31,13 @@ func (w *Writer) Delete(ctx context.Context, key, version string) error {
 }
 
 // RemoveDir implements [objstore.Writer].
-func (w *Writer) RemoveDir(ctx context.Context, dir string) error { return w.Delete(ctx, dir, "") }
+func (w *Writer) RemoveDir(ctx context.Context, dir string, seen objstore.Target) error {
+	return w.Delete(ctx, dir, "", seen)
+}
 
-// sparingSuccessors returns the context for a deletion of key; see [objstore.WithTarget].
-func (w *Writer) sparingSuccessors(ctx context.Context, key string) context.Context {
-	seen, ok := objstore.TargetOf(ctx, key)
-	if !ok {
+// sparingSuccessors returns the context for a deletion of key, which is meant for seen.
+func (w *Writer) sparingSuccessors(ctx context.Context, key string, seen objstore.Target) context.Context {
+	if seen == objstore.AnyObject {
 		return ctx
 	}
 	return checkRepeats(ctx, key, func(ctx context.Context) error {

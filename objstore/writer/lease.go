@@ -17,7 +17,7 @@ func (w *Writer) LoadLease(ctx context.Context, key string) (data []byte, versio
 // SwapLease implements [objstore.Leases].
 func (w *Writer) SwapLease(ctx context.Context, key string, data []byte, previous string) (string, error) {
 	if len(data) == 0 {
-		return "", w.Delete(ctx, key, previous)
+		return "", w.Delete(ctx, key, previous, objstore.AnyObject)
 	}
 	version, err := w.Swap(ctx, key, data, previous)
 	if errors.Is(err, errors.ErrUnsupported) {

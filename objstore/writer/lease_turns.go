@@ -72,7 +72,7 @@ func (w *Writer) checkAlone(ctx context.Context, prefix, own string) error {
 func (w *Writer) lowerFlag(ctx context.Context, flag string) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), maxTurn)
 	defer cancel()
-	if err := w.Delete(ctx, flag, ""); errors.Is(err, objstore.ErrPermission) {
+	if err := w.Delete(ctx, flag, "", objstore.AnyObject); errors.Is(err, objstore.ErrPermission) {
 		_ = w.putText(ctx, Write{Key: flag, MayReplace: true}, "")
 	}
 }

@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
@@ -27,23 +26,27 @@ const (
 	orderedMarkers = 8
 )
 
-// Copy implements [objstore.Publisher] with a server-side copy.
-func (w *Writer) Copy(ctx context.Context, from objstore.Info, to, previous string) (objstore.Info, error) {
-	src, err := w.bucket.Stat(ctx, from.Key)
-	if err == nil && !sameETag(src.ETag, from.ETag) {
+// statVersion returns the metadata of a version, or [objstore.ErrChanged] if its key has another.
+func (w *Writer) statVersion(ctx context.Context, version objstore.Info) (Object, error) {
+	current, err := w.bucket.Stat(ctx, version.Key)
+	if err == nil && !sameETag(current.ETag, version.ETag) {
 		err = objstore.ErrChanged
 	}
+	return current, w.fail(objstore.OpHead, version.Key, err)
+}
+
+// Copy implements [objstore.Publisher] with a server-side copy.
+func (w *Writer) Copy(ctx context.Context, from objstore.Info, to, previous string) (objstore.Info, error) {
+	src, err := w.statVersion(ctx, from)
 	if err != nil {
-		return objstore.Info{}, w.fail(objstore.OpHead, from.Key, err)
+		return objstore.Info{}, err
 	}
 	return w.CopyObject(ctx, src, to, previous)
 }
 
-// CopyObject makes a server-side copy of src. Unlike [Writer.Copy], it does not look up the source first. The
-// copy gets the times of [objstore.WithSaved], if any.
+// CopyObject makes a server-side copy of src. Unlike [Writer.Copy], it does not look up the source first.
 func (w *Writer) CopyObject(ctx context.Context, src Object, to, previous string) (objstore.Info, error) {
 	c := Write{Key: to, Previous: previous, Size: src.Size, Metadata: w.mark(metadataOfCopy(src), newWriteID())}
-	maps.Copy(c.User, metadataOfSave(ctx).User)
 	return w.copy(ctx, c, src.Info, w.bucket.Begin == nil) // Azure cannot free the parts of a rejected copy
 }
 
@@ -75,11 +78,15 @@ func copyID(src Object) string {
 
 // Move implements [objstore.Writer] with a copy and a delete.
 func (w *Writer) Move(ctx context.Context, from objstore.Info, to, previous string) (objstore.Info, error) {
-	info, err := w.Copy(ctx, from, to, previous)
+	src, err := w.statVersion(ctx, from)
+	if err != nil {
+		return objstore.Info{}, err
+	}
+	info, err := w.CopyObject(ctx, src, to, previous)
 	if err != nil {
 		return info, err
 	}
-	return info, w.Delete(ctx, from.Key, from.ETag)
+	return info, w.Delete(ctx, from.Key, from.ETag, objstore.Target{Info: src.Info})
 }
 
 // MoveDir implements [objstore.Namespace.MoveDir]. If it fails, it keeps the copies that it has made. When an
@@ -130,21 +137,23 @@ func (w *Writer) MoveDir(ctx context.Context, from, to string, guard objstore.Gu
 		return nil, err
 	}
 	transient := slices.DeleteFunc(listed, func(o Object) bool { return !objstore.IsTransient(o.Key) })
-	err = ForEach(ctx, transient, func(ctx context.Context, o Object) error { return w.Delete(ctx, o.Key, "") })
+	err = ForEach(ctx, transient, func(ctx context.Context, o Object) error {
+		return w.Delete(ctx, o.Key, "", objstore.AnyObject)
+	})
 	if err != nil {
 		return nil, err
 	}
 	for _, stage := range slices.Backward(move.stages) {
 		err := ForEach(ctx, stage, func(ctx context.Context, i int) error {
 			source := objstore.Target{Info: move.moved[i].From}
-			return w.Delete(objstore.WithTarget(ctx, source), source.Key, source.ETag)
+			return w.Delete(ctx, source.Key, source.ETag, source)
 		})
 		if err != nil {
 			return nil, err
 		}
 	}
 	removeDir := func(ctx context.Context, dir string) error {
-		return w.RemoveDir(objstore.WithTarget(ctx, objstore.Target{Info: markers[dir]}), dir)
+		return w.RemoveDir(ctx, dir, objstore.Target{Info: markers[dir]})
 	}
 	for _, level := range slices.Backward(byDepth(dirs)) {
 		if err := ForEach(ctx, level, removeDir); err != nil {

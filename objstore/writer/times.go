@@ -33,9 +33,8 @@ func metadataOfCopy(src Object) Metadata {
 	return m
 }
 
-// metadataOfSave returns the metadata that ctx gives a new object.
-func metadataOfSave(ctx context.Context) Metadata {
-	saved := objstore.SavedWith(ctx)
+// metadataOfSave returns the metadata of a new object.
+func metadataOfSave(saved objstore.Saved) Metadata {
 	user := make(map[string]string)
 	if !saved.Opened.IsZero() {
 		user[openedMark] = saved.OpenedText()
@@ -44,6 +43,19 @@ func metadataOfSave(ctx context.Context) Metadata {
 		user[FileTimeMark] = formatTime(time.Unix(0, saved.FileTime))
 	}
 	return Metadata{User: user}
+}
+
+// SetFileTime implements [objstore.FileDater]. Metadata cannot be changed, so it replaces the object with a copy.
+func (w *Writer) SetFileTime(ctx context.Context, version objstore.Info, fileTime int64) (objstore.Info, error) {
+	src, err := w.statVersion(ctx, version)
+	if err != nil {
+		return objstore.Info{}, err
+	}
+	user := make(map[string]string)
+	maps.Copy(user, src.User)
+	user[FileTimeMark] = formatTime(time.Unix(0, fileTime))
+	src.User = user
+	return w.CopyObject(ctx, src, version.Key, version.ETag)
 }
 
 // OpenedAt implements [objstore.Namespace].

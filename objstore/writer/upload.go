@@ -74,12 +74,12 @@ func (w *Writer) parseToken(key, text string) (t uploadToken, err error) {
 }
 
 // Begin implements [objstore.PartWriter].
-func (w *Writer) Begin(ctx context.Context, key, tempDir string) (token string, err error) {
+func (w *Writer) Begin(ctx context.Context, key, tempDir string, saved objstore.Saved) (token string, err error) {
 	if w.bucket.Begin == nil {
 		upload := Upload{TempDir: tempDir, ID: rand.Text()}
-		return uploadToken{Upload: upload, Marks: metadataOfSave(ctx).User}.String(), nil
+		return uploadToken{Upload: upload, Marks: metadataOfSave(saved).User}.String(), nil
 	}
-	c := Write{Key: key, Metadata: w.mark(metadataOfSave(ctx), newWriteID())}
+	c := Write{Key: key, Metadata: w.mark(metadataOfSave(saved), newWriteID())}
 	err = w.change(ctx, key, func(ctx context.Context) error {
 		id, err := w.bucket.Begin(ctx, c)
 		if err == nil {
@@ -123,7 +123,7 @@ func (w *Writer) Seal(token string, tags []string, size int64) (string, error) {
 
 // Prepare implements [objstore.Uploader].
 func (w *Writer) Prepare(ctx context.Context, u objstore.Upload) (string, error) {
-	token, err := w.Begin(ctx, u.Key, u.TempDir)
+	token, err := w.Begin(ctx, u.Key, u.TempDir, u.Saved)
 	if err != nil {
 		return "", err
 	}
@@ -173,16 +173,16 @@ func Restarting(upload func() (objstore.Info, error)) (objstore.Info, error) {
 }
 
 func (w *Writer) putParts(
-	ctx context.Context, key string, content *io.SectionReader, previous string,
+	ctx context.Context, key string, content *io.SectionReader, previous string, saved objstore.Saved,
 ) (objstore.Info, error) {
-	return Restarting(func() (objstore.Info, error) { return w.putPartsOnce(ctx, key, content, previous) })
+	return Restarting(func() (objstore.Info, error) { return w.putPartsOnce(ctx, key, content, previous, saved) })
 }
 
 func (w *Writer) putPartsOnce(
-	ctx context.Context, key string, content *io.SectionReader, previous string,
+	ctx context.Context, key string, content *io.SectionReader, previous string, saved objstore.Saved,
 ) (objstore.Info, error) {
 	token, err := w.Prepare(ctx, objstore.Upload{
-		Key: key, Size: content.Size(), TempDir: key[:strings.LastIndex(key, "/")+1],
+		Key: key, Size: content.Size(), TempDir: key[:strings.LastIndex(key, "/")+1], Saved: saved,
 		Open: func() io.ReaderAt { return content },
 	})
 	if err != nil {

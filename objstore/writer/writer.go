@@ -68,6 +68,7 @@ var (
 	_ objstore.PartWriter = (*Writer)(nil)
 	_ objstore.TreeLister = (*Writer)(nil)
 	_ objstore.DirDater   = (*Writer)(nil)
+	_ objstore.FileDater  = (*Writer)(nil)
 )
 
 // New returns a writer for b.
@@ -182,12 +183,13 @@ func (w *Writer) checkCondition(ctx context.Context, c Write) error {
 
 // Put implements [objstore.Writer].
 func (w *Writer) Put(
-	ctx context.Context, key string, content *io.SectionReader, previous string,
+	ctx context.Context, key string, content *io.SectionReader, previous string, saved objstore.Saved,
 ) (objstore.Info, error) {
 	if content.Size() > objstore.MinPartBytes {
-		return w.putParts(ctx, key, content, previous)
+		return w.putParts(ctx, key, content, previous, saved)
 	}
-	c := Write{Key: key, Previous: previous, Size: content.Size(), Metadata: w.mark(metadataOfSave(ctx), newWriteID())}
+	marks := w.mark(metadataOfSave(saved), newWriteID())
+	c := Write{Key: key, Previous: previous, Size: content.Size(), Metadata: marks}
 	return w.create(ctx, c, func(ctx context.Context) (objstore.Info, error) {
 		return w.put(AsTransfer(ctx), c, content)
 	})

@@ -125,7 +125,7 @@ func (s *VolumeService) purge(ctx context.Context, a Access) error {
 		}
 		objects := snapshot.Paginate(ctx, d.store.List, objstore.ListRequest{Prefix: d.Prefix})
 		dirs, err := eachFile(ctx, objects, d.Prefix, func(ctx context.Context, info objstore.Info) error {
-			return d.writer.Delete(ctx, info.Key, "")
+			return d.writer.Delete(ctx, info.Key, "", objstore.AnyObject)
 		})
 		if err != nil {
 			return err
@@ -147,7 +147,7 @@ func (s *VolumeService) purge(ctx context.Context, a Access) error {
 // removeDir deletes a directory marker. It succeeds if the marker is already gone, which versitygw
 // reports as an error while the directory contains old versions.
 func (d directory) removeDir(ctx context.Context, dir string) error {
-	err := d.writer.RemoveDir(ctx, dir)
+	err := d.writer.RemoveDir(ctx, dir, objstore.AnyObject)
 	if err != nil {
 		if _, headErr := d.store.Head(ctx, dir); errors.Is(headErr, objstore.ErrNotExist) {
 			return nil

@@ -171,7 +171,7 @@ func (c connection) Load(ctx context.Context, key, _ string, _ int64) ([]byte, s
 }
 
 func (c connection) Put(
-	ctx context.Context, key string, content *io.SectionReader, previous string,
+	ctx context.Context, key string, content *io.SectionReader, previous string, saved objstore.Saved,
 ) (objstore.Info, error) {
 	data, err := io.ReadAll(content)
 	if err != nil {
@@ -190,10 +190,10 @@ func (c connection) Put(
 }
 
 func (c connection) PutLink(ctx context.Context, key, target, previous string) (objstore.Info, error) {
-	return c.Put(ctx, key, io.NewSectionReader(objstore.LinkContent(target), 0, objstore.LinkBytes), previous)
+	return c.Put(ctx, key, io.NewSectionReader(objstore.LinkContent(target), 0, objstore.LinkBytes), previous, objstore.Saved{})
 }
 
-func (c connection) Delete(ctx context.Context, key, version string) error {
+func (c connection) Delete(ctx context.Context, key, version string, _ objstore.Target) error {
 	return c.request(ctx, key, func(name string) error {
 		if c.deniesDeletion {
 			return objstore.ErrPermission

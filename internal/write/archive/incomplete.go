@@ -133,6 +133,6 @@ func (m *mirror) storeList(ctx context.Context, l list) error {
 	key := m.access.Prefix + listName
 	l.ID = rand.Text()
 	data, _ := json.Marshal(l) // cannot fail
-	_, err = w.Put(ctx, key, io.NewSectionReader(bytes.NewReader(data), 0, int64(len(data))), l.etag)
+	_, err = w.Put(ctx, key, io.NewSectionReader(bytes.NewReader(data), 0, int64(len(data))), l.etag, objstore.Saved{})
 	return err
 }

@@ -268,7 +268,7 @@ func (m *mirror) putFile(ctx context.Context, w objstore.Publisher, f file, link
 	if target != "" {
 		return w.PutLink(ctx, m.access.Prefix+f.name, target, previous)
 	}
-	return w.Put(ctx, m.access.Prefix+f.name, io.NewSectionReader(source, 0, f.size), previous)
+	return w.Put(ctx, m.access.Prefix+f.name, io.NewSectionReader(source, 0, f.size), previous, objstore.Saved{})
 }
 
 // putLink stores a real link, unless it has changed. Its new target could be a checkpoint that is not yet archived.

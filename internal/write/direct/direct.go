@@ -86,7 +86,7 @@ func (b *Backend) Store(ctx context.Context, f *staging.File, key, previous stri
 		early.abort()
 		writer, err = withKeyFor(ctx, writer, content, key, previous)
 		if err == nil {
-			info, err = writer.Put(objstore.WithSaved(ctx, f.Saved), key, content.SectionReader, previous)
+			info, err = writer.Put(ctx, key, content.SectionReader, previous, f.Saved)
 		}
 	}
 	if err == nil && f.IsLog {

@@ -177,7 +177,7 @@ func (u *upload) start(ctx context.Context, w objstore.PartWriter) {
 	if u.beginErr != nil {
 		return
 	}
-	u.token, u.beginErr = w.Begin(objstore.WithSaved(lasting, u.content.Saved), u.key, u.backend.Prefix)
+	u.token, u.beginErr = w.Begin(lasting, u.key, u.backend.Prefix, u.content.Saved)
 	if u.beginErr == nil {
 		b := u.backend
 		// Without a note, an interrupted upload stays for a day; see objstore.Namespace.AbortUploads.

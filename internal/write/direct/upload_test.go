@@ -165,7 +165,7 @@ func TestEarlyUpload(t *testing.T) {
 		},
 		"overtaken": func(f *fixture) {
 			w, _ := f.Origin()
-			_, err := w.Put(f.Context(), "k", io.NewSectionReader(strings.NewReader("x"), 0, 1), "")
+			_, err := w.Put(f.Context(), "k", io.NewSectionReader(strings.NewReader("x"), 0, 1), "", objstore.Saved{})
 			f.ok(err)
 			_, err = f.Store(f.Context(), f.file, "k", "")
 			if !errors.Is(err, objstore.ErrChanged) || len(f.parts) != 1 {

@@ -102,12 +102,12 @@ func (ld *leader) apply(ctx context.Context, w objstore.Publisher, t task) (stri
 		err = objstore.MakeDirAt(ctx, w, op.Key, time.Unix(0, op.Time))
 	case op.Kind == journal.RemoveDir:
 		// Some origins refuse to remove a directory to which another node has added a file.
-		err = w.RemoveDir(ctx, op.Key)
+		err = w.RemoveDir(ctx, op.Key, objstore.AnyObject)
 		if err != nil && ld.hasEntries(ctx, op.Key) {
 			err = nil
 		}
 	case op.Kind == journal.Delete:
-		err = w.Delete(ctx, op.Key, op.Previous)
+		err = w.Delete(ctx, op.Key, op.Previous, objstore.AnyObject)
 	default:
 		current, done, err := ld.inspect(ctx, t)
 		if err == nil && !done {
@@ -188,7 +188,7 @@ func (ld *leader) write(
 		return w.PutLink(ctx, op.Key, op.LinkTarget, previous)
 	}
 	content := io.NewSectionReader(bytes.NewReader(data), 0, op.Size)
-	return w.Put(objstore.WithSaved(ctx, savedOf(op)), op.Key, content, previous)
+	return w.Put(ctx, op.Key, content, previous, savedOf(op))
 }
 
 // complete publishes the upload of op. If that fails, it requests another upload, because an origin can refuse one for

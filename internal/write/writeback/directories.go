@@ -64,7 +64,7 @@ func (c *Client) ClaimDir(ctx context.Context, dir string, claim objstore.Claim)
 
 // RemoveDir removes a directory through the journal; see [objstore.Namespace.RemoveDir]. It returns errors from the
 // journal, such as [journal.ErrDiscarded].
-func (c *Client) RemoveDir(ctx context.Context, dir string) error {
+func (c *Client) RemoveDir(ctx context.Context, dir string, _ objstore.Target) error {
 	return c.change(ctx, journal.Query{}, func(*journal.View) ([]journal.Op, error) {
 		return []journal.Op{c.newOp(journal.RemoveDir, objstore.Info{Key: dir})}, nil
 	})

@@ -265,7 +265,7 @@ func TestScaleOfDeletion(t *testing.T) {
 		for _, info := range listed {
 			c.ok(c.mount(0).Unlink(c.Context(), info, cleanerID))
 		}
-		c.ok(c.mount(0).RemoveDir(c.Context(), path.Dir(shardKey(0))+"/"))
+		c.ok(c.mount(0).RemoveDir(c.Context(), path.Dir(shardKey(0))+"/", objstore.AnyObject))
 		l.report(fmt.Sprintf("rmtree_%d_files_s_peer", files), time.Since(start).Seconds())
 		c.ok(c.mount(0).await(c.Context()))
 		l.report(fmt.Sprintf("rmtree_%d_files_uploaded_s_peer", files), time.Since(start).Seconds())
@@ -306,7 +306,7 @@ func TestScaleOfTreeDeletion(t *testing.T) {
 			if left := list(dir); len(left) > 0 {
 				c.Fatalf("%s still has %d files", dir, len(left))
 			}
-			c.ok(client.RemoveDir(c.Context(), dir))
+			c.ok(client.RemoveDir(c.Context(), dir, objstore.AnyObject))
 		}
 		l.report(fmt.Sprintf("rmtree_%d_directories_s_peer", dirs), time.Since(start).Seconds())
 	})

@@ -198,13 +198,13 @@ func (c *Client) spill(ctx context.Context, f *staging.File, key, previous strin
 		return objstore.Info{}, err
 	}
 	tempKey := c.link.Prefix + spillPrefix + rand.Text()
-	temp, err := c.putSpill(objstore.WithSaved(ctx, f.Saved), w, tempKey, key, content.SectionReader)
+	temp, err := c.putSpill(ctx, w, tempKey, key, content)
 	if err != nil {
 		return temp, err
 	}
 	info, err := c.Move(ctx, temp, key, previous)
 	if errors.Is(err, errStale) {
-		_ = w.Delete(ctx, temp.Key, "") // AbortUploads tries again
+		_ = w.Delete(ctx, temp.Key, "", objstore.AnyObject) // AbortUploads tries again
 	}
 	if err == nil && c.await(ctx) == nil { // the file is durable regardless
 		info.ETag = c.Resolve(info.ETag)
@@ -218,13 +218,14 @@ func (c *Client) spill(ctx context.Context, f *staging.File, key, previous strin
 // putSpill stores the content of key as tempKey. In a directory origin, it makes the file in the directory of key,
 // which determines its group and ACL.
 func (c *Client) putSpill(
-	ctx context.Context, w objstore.Publisher, tempKey, key string, content *io.SectionReader,
+	ctx context.Context, w objstore.Publisher, tempKey, key string, content staging.Content,
 ) (objstore.Info, error) {
 	if c.link.Bucket.IsObjectStore() {
-		return w.Put(ctx, tempKey, content, "")
+		return w.Put(ctx, tempKey, content.SectionReader, "", content.Saved)
 	}
 	token, err := w.Prepare(ctx, objstore.Upload{
-		Key: key, Size: content.Size(), TempDir: c.link.Prefix, Open: func() io.ReaderAt { return content },
+		Key: key, Size: content.Size(), TempDir: c.link.Prefix, Saved: content.Saved,
+		Open: func() io.ReaderAt { return content.SectionReader },
 	})
 	if err != nil {
 		return objstore.Info{}, err
@@ -273,7 +274,7 @@ func (c *Client) Move(ctx context.Context, from objstore.Info, to, previous stri
 
 // Delete deletes an object through the journal. Unlike [objstore.Namespace.Delete], it requires a version. It returns
 // [objstore.ErrChanged] if key has another version, and any error from the journal.
-func (c *Client) Delete(ctx context.Context, key, version string) error {
+func (c *Client) Delete(ctx context.Context, key, version string, _ objstore.Target) error {
 	_, err := c.delete(ctx, key, version)
 	return err
 }
@@ -317,7 +318,7 @@ func (c *Client) deleteSpills(ctx context.Context, w objstore.Publisher, before 
 	}
 	for _, info := range unused {
 		if !slices.ContainsFunc(s.Pending(), func(op journal.Op) bool { return op.From == info.Key }) {
-			err = errors.Join(err, w.Delete(ctx, info.Key, ""))
+			err = errors.Join(err, w.Delete(ctx, info.Key, "", objstore.AnyObject))
 		}
 	}
 	return err
