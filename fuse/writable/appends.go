@@ -14,9 +14,6 @@ import (
 // its new bytes to the end of that version. The node keeps its own content, in which state.StoredSize marks the bytes
 // that have reached the origin. See "Appends" in docs/design/writes.md.
 
-// joinedVersion is the version of a node whose content no object has. It matches nothing at the origin.
-const joinedVersion = "\x01joined"
-
 // A doubt describes attempts to append whose outcome is unknown. The zero value describes none.
 type doubt struct {
 	At    int64    // where they have put the new bytes
@@ -35,12 +32,12 @@ func isAppendable(current objstore.Info, _ time.Duration) bool {
 // mounts can append the same line.
 func (o objectWriter) saveAppends(ctx context.Context, v *save) (objstore.Info, error) {
 	s := o.nodes.state(v.node)
-	if s.version == joinedVersion || s.Doubt != (doubt{}) {
+	if s.version.kind == versionJoined || s.Doubt != (doubt{}) {
 		found, err := o.findObject(ctx, s.key)
 		if err != nil {
 			return objstore.Info{}, err
 		}
-		if !o.cfg.sameVersion(found.ETag, s.version) {
+		if !o.cfg.hasVersion(s, found.ETag) {
 			if !isAppendable(found.Info, 0) {
 				return objstore.Info{}, objstore.ErrChanged
 			}
@@ -49,7 +46,7 @@ func (o objectWriter) saveAppends(ctx context.Context, v *save) (objstore.Info, 
 	}
 	return o.replace(ctx, &v.target, isAppendable, func() (objstore.Info, error) {
 		defer v.begin()()
-		if o.cfg.sameVersion(v.target.ETag, o.nodes.state(v.node).version) {
+		if o.cfg.sameVersion(v.target.ETag, o.nodes.state(v.node).version.tag()) {
 			return o.attemptAppend(ctx, v, v.content)
 		}
 		return o.join(ctx, v)
@@ -58,7 +55,7 @@ func (o objectWriter) saveAppends(ctx context.Context, v *save) (objstore.Info, 
 
 // join adds the new bytes of v to the end of v.target.
 func (o objectWriter) join(ctx context.Context, v *save) (objstore.Info, error) {
-	result := objstore.Info{Key: v.target.Key, ETag: joinedVersion, Size: v.content.Size()}
+	result := objstore.Info{Key: v.target.Key, ETag: joinedTag, Size: v.content.Size()}
 	if result.Size+v.target.Size == 0 { // two mounts have created the file
 		return v.target, nil
 	}
@@ -77,7 +74,7 @@ func (o objectWriter) join(ctx context.Context, v *save) (objstore.Info, error) 
 		return objstore.Info{}, err
 	}
 	s := o.nodes.state(v.node)
-	isOwn := s.version == v.target.ETag
+	isOwn := s.version.tag() == v.target.ETag
 	switch {
 	case s.StoredSize == result.Size && isOwn:
 		return v.target, nil
@@ -142,8 +139,8 @@ func (o objectWriter) resolveDoubt(v *save, current *staging.File) error {
 		if !isThere {
 			continue
 		}
-		stored := objstore.Info{ETag: joinedVersion, Size: s.StoredSize + n}
-		if s.version != joinedVersion && stored.Size == current.Size() {
+		stored := objstore.Info{ETag: joinedTag, Size: s.StoredSize + n}
+		if s.version.kind != versionJoined && stored.Size == current.Size() {
 			stored.ETag = v.target.ETag
 		}
 		o.nodes.update(v.node, func(s *state) { s.adopt(stored) })
@@ -158,7 +155,7 @@ func (o objectWriter) resolveDoubt(v *save, current *staging.File) error {
 func (c *core) followJoined(key string, change func(*state)) {
 	for _, n := range c.nodes.beingWritten() {
 		c.nodes.update(n, func(s *state) {
-			if s.version == joinedVersion && !s.Attached && !s.Unlinked && isWithin(s.key, key) {
+			if s.version.kind == versionJoined && !s.isAttached() && !s.isUnlinked() && isWithin(s.key, key) {
 				change(s)
 			}
 		})

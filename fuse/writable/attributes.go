@@ -101,21 +101,18 @@ func (a attributes) SetAttr(_ <-chan struct{}, in *gofuse.SetAttrIn, out *gofuse
 // touch renews the time of a small file at the origin by storing it again. It requires core.paths.
 func (f file) touch(h *gofuse.InHeader) error {
 	s := f.current()
-	if s.isDir() || s.isLink() || s.Dirty || s.Failed || s.Unlinked || s.Size > maxResentBytes {
+	if s.isDir() || s.isLink() || s.content != contentStored || s.isUnlinked() || s.Size > maxResentBytes {
 		return nil
 	}
 	ctx, cancel := f.fs.cfg.WithCaller(f.fs.ctx, h)
 	defer cancel()
-	f.update(func(s *state) {
-		s.Appended = true
-		s.Joinable = true // another mount's version is newer anyway
-	})
+	f.update(func(s *state) { s.edit = editJoinable }) // another mount's version is newer anyway
 	if err := f.modify(s.Size, func(*staging.File) error { return nil }); err != nil {
 		return err
 	}
 	err := f.commit(ctx)
 	if err != nil && f.current().unsaved() && !f.fs.stopped() {
-		f.update(func(s *state) { s.Dirty = false }) // the origin has this content either way
+		f.update(func(s *state) { s.become(contentStored) }) // the origin has this content either way
 	}
 	return cmp.Or(err, f.conclude(nil))
 }

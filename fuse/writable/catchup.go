@@ -40,13 +40,13 @@ func (c *core) dropPages(n *node) {
 }
 
 func (f file) catchUp(ctx context.Context) (hasChanged bool, _ error) {
-	if s := f.current(); s.unsaved() && s.Joinable && s.Size > s.StoredSize {
+	if s := f.current(); s.unsaved() && s.isJoinable() && s.Size > s.StoredSize {
 		if err := f.commit(ctx); err != nil {
 			return false, err
 		}
 	}
 	s := f.current()
-	if s.Unlinked || s.Failed || (s.Dirty && s.Size > 0) { // a store reports the conflict
+	if s.isUnlinked() || s.isLost() || (s.local() && s.Size > 0) { // a store reports the conflict
 		return false, nil
 	}
 	found, err := f.fs.objects.findObject(ctx, s.key)
@@ -57,32 +57,34 @@ func (f file) catchUp(ctx context.Context) (hasChanged bool, _ error) {
 		return false, err
 	}
 	s = f.current()
-	if f.fs.cfg.sameVersion(s.version, found.ETag) && s.StoredSize == found.Size {
+	if f.fs.cfg.hasVersion(s, found.ETag) && s.StoredSize == found.Size {
 		return false, nil
 	}
 	if found.LinkTarget != "" || f.fs.cfg.Readers(s.ID) == PassthroughReaders {
 		return false, syscall.ESTALE
 	}
-	if s.Dirty && !s.Joinable && found.Size > 0 { // a writer has truncated the file, which now applies to that version
+	if s.local() && !s.isJoinable() && found.Size > 0 { // a writer's truncation now applies to that version
 		f.update(func(s *state) {
 			s.adopt(found.Info)
-			s.Appended = false
+			s.edit = editRewritten
 		})
 		return false, nil
 	}
 	f.closeReader()
-	f.closeStaged()
 	f.fs.endClaim(f.node, 0)
 	mayAttach := !f.fs.nodes.state(f.fs.nodes.find(s.key)).local() // as the name's node, it would hide those changes
 	f.update(func(s *state) {
 		s.adopt(found.Info)
 		s.Size = found.Size
 		s.ModTime = fileTime(found.Info).UnixNano()
-		s.Dirty = false
-		s.Storing = false
+		s.Staging = 0
+		s.become(contentStored)
 		s.CaughtUp = true
-		s.Attached = s.Attached || mayAttach
+		if mayAttach {
+			attach(s)
+		}
 	})
+	f.closeStaged()
 	for _, w := range f.writers {
 		f.setStake(w, noStake)
 	}

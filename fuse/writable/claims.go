@@ -22,9 +22,6 @@ const (
 	claimPatience = claimLinger * 3 / 2
 	// maxMisses bounds core.misses. An entry matters from a lookup to the creation that follows it.
 	maxMisses = 4096
-
-	// claimedVersion is the version of a file that another mount has claimed and not stored yet.
-	claimedVersion = "\x01claimed"
 )
 
 // A miss describes the latest lookup that has found no entry at a key.
@@ -34,9 +31,9 @@ type miss struct {
 	isContested bool      // this mount has lost the name to the claim of another
 }
 
-// claim reserves key for a new file, or returns EEXIST. isHeld is false if the origin refuses the lease, which leaves
-// the decision to the file's store.
-func (c *core) claim(ctx context.Context, key string) (isHeld bool, err error) {
+// claim reserves key for a new file, or returns EEXIST. The result is creationExclusive if the origin refuses the
+// lease, which leaves the decision to the file's store.
+func (c *core) claim(ctx context.Context, key string) (creationState, error) {
 	leaseKey := objstore.TransientKey(key, forCreation)
 	looked, _ := c.misses.Peek(key)
 	var rival lease.Conflict
@@ -46,21 +43,21 @@ func (c *core) claim(ctx context.Context, key string) (isHeld bool, err error) {
 		conflict, isTaken := errors.AsType[*lease.Conflict](err)
 		switch {
 		case isLeaseRefused(err):
-			return false, nil
+			return creationExclusive, nil
 		case err == nil && time.Since(looked.at) < claimLinger:
-			return true, nil
+			return creationClaimed, nil
 		case err == nil:
 			err = c.checkMissing(ctx, key)
 			if err != nil {
 				c.releaseLease(leaseKey, 0)
 			}
-			return err == nil, err
+			return creationClaimed, err
 		case !isTaken:
-			return false, err
+			return creationPlain, err
 		}
 		looked.at = time.Now()
 		if err := c.checkMissing(ctx, key); err != nil {
-			return false, err
+			return creationPlain, err
 		}
 		if conflict.Holder != rival.Holder {
 			rival = *conflict
@@ -68,10 +65,10 @@ func (c *core) claim(ctx context.Context, key string) (isHeld bool, err error) {
 		}
 		if time.Since(rivalSince) > claimPatience {
 			c.misses.Add(key, miss{isContested: true})
-			return false, syscall.EEXIST
+			return creationPlain, syscall.EEXIST
 		}
 		if err := backoff.Sleep(ctx, min(lease.Pause(attempts), claimLinger/4)); err != nil {
-			return false, err
+			return creationPlain, err
 		}
 	}
 }
@@ -87,8 +84,8 @@ func (c *core) checkMissing(ctx context.Context, key string) error {
 // endClaim gives up the claim of n, if it has one, after a delay. It must precede any change of n's key.
 func (c *core) endClaim(n *node, delay time.Duration) {
 	s := c.nodes.state(n)
-	if s.Claimed {
-		c.nodes.update(n, func(s *state) { s.Claimed = false })
+	if s.creation == creationClaimed {
+		c.nodes.update(n, func(s *state) { s.creation = creationExclusive })
 		c.releaseLease(objstore.TransientKey(s.key, forCreation), delay)
 	}
 }
@@ -105,7 +102,7 @@ func (c *core) noteLookup(ctx context.Context, key string, e *entry, began time.
 			return l.Check(ctx, lease.Whole)
 		})
 		if _, isTaken := errors.AsType[*lease.Conflict](err); isTaken {
-			e.Entry = tree.Entry{Kind: tree.File, ETag: claimedVersion, ModTime: began}
+			e.Entry = tree.Entry{Kind: tree.File, ETag: claimedTag, ModTime: began}
 			return nil
 		}
 		if err != nil {

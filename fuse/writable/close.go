@@ -183,7 +183,7 @@ func isFailure(cause error) bool {
 // attempt tries once to store the file, and returns the next state.
 func (c closing) attempt(ctx context.Context, f file) (closeState, error) {
 	switch {
-	case f.current().Failed:
+	case f.current().isLost():
 		return closeFailed, errDiscarded
 	case !slices.Contains(f.writers, c.writer): // another request has completed the close
 		return closeDone, nil
@@ -206,7 +206,7 @@ func (c closing) attempt(ctx context.Context, f file) (closeState, error) {
 		return closeDone, nil
 	case c.fs.stopped():
 		return closeSuspended, err
-	case f.current().Failed, errors.Is(err, errSyncFailed), errors.Is(err, ErrUnusable):
+	case f.current().isLost(), errors.Is(err, errSyncFailed), errors.Is(err, ErrUnusable):
 		return closeFailed, err
 	case c.fs.isLazy(f.current()), f.current().needsNoClose() && errors.Is(context.Cause(ctx), errCloseTimeout):
 		return closeDeferred, err

@@ -104,7 +104,7 @@ func (d directories) Unlink(_ <-chan struct{}, h *gofuse.InHeader, name string) 
 func (f file) remove(ctx context.Context, h *gofuse.InHeader, from remover) error {
 	_ = f.settle(ctx) // an outdated version fails the deletion
 	s := f.current()
-	if err := f.fs.fence(ctx, h.Pid, nil); err != nil && s.version != "" {
+	if err := f.fs.fence(ctx, h.Pid, nil); err != nil && s.version.exists() {
 		return err
 	}
 	e, current, err := f.fs.takeFile(ctx, h, f.node)

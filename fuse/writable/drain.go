@@ -90,7 +90,7 @@ func (f *FS) End(ctx context.Context) {
 		}
 		if closed != nil || file.current().needsNoClose() {
 			file.update(func(s *state) {
-				s.Log = s.Log || !s.Killed
+				s.Log = s.Log || s.content != contentKilled
 				s.Deferred = true
 			})
 			file.acknowledge()

@@ -3,7 +3,6 @@ package writable
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -37,7 +36,7 @@ func TestRefusedLogEndsItsMountWithinMinutes(t *testing.T) {
 		}
 		defer saved.Close()
 		area := &staging.Area{Dir: t.TempDir()}
-		fs, err := New(Config{State: saved, Backend: refusingBackend{area: area}, Logger: slog.New(slog.DiscardHandler)})
+		fs, err := New(Config{State: saved, Backend: refusingBackend{area: area}, Logger: InvariantLogger(t)})
 		if err != nil {
 			t.Fatal(err)
 		}

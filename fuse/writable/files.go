@@ -81,7 +81,9 @@ func (f files) Create(_ <-chan struct{}, in *gofuse.CreateIn, name string, out *
 			if err != nil {
 				file.invalidate()
 			}
-			file.update(func(s *state) { s.Joinable = in.Flags&(syscall.O_TRUNC|syscall.O_EXCL) == 0 })
+			if in.Flags&(syscall.O_TRUNC|syscall.O_EXCL) == 0 {
+				file.update(func(s *state) { s.edit = editJoinable })
+			}
 			return err
 		})
 		if !status.Ok() {
@@ -101,27 +103,23 @@ func (f files) createNode(ctx context.Context, in *gofuse.CreateIn, key string) 
 	if kernel.IsResent(&in.InHeader) && f.nodes.state(n).changing() {
 		return n, nil
 	}
-	isExclusive := in.Flags&syscall.O_EXCL != 0
-	isClaimed := false
-	if isExclusive {
+	creation := creationPlain
+	if in.Flags&syscall.O_EXCL != 0 {
 		var err error
-		isClaimed, err = f.claim(ctx, key)
+		creation, err = f.claim(ctx, key)
 		if err != nil {
 			return nil, err
 		}
 	}
 	n, err := f.nodes.create(key, tree.File)
 	if err != nil {
-		if isClaimed {
+		if creation == creationClaimed {
 			f.releaseLease(objstore.TransientKey(key, forCreation), 0)
 		}
 		return nil, err
 	}
 	f.setCreator(n, in.Uid, in.Mode, in.Umask)
-	f.nodes.update(n, func(s *state) {
-		s.Exclusive = isExclusive
-		s.Claimed = isClaimed
-	})
+	f.nodes.update(n, func(s *state) { s.creation = creation })
 	return n, nil
 }
 
@@ -145,15 +143,15 @@ func (f files) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) g
 	}
 	n := f.nodes.get(in.NodeId)
 	s := f.nodes.state(n)
-	if n == nil || s.Failed {
+	if n == nil || s.isLost() {
 		return stale
 	}
 	f.clearings.Remove(in.Pid)
-	if s.version == claimedVersion { // the next lookup shows what the origin has
+	if s.version.kind == versionClaimed { // the next lookup shows what the origin has
 		f.misses.Remove(s.key)
 		return stale
 	}
-	if !s.changing() && !s.Unlinked && f.nodes.age(n) > lookupValidity {
+	if !s.changing() && !s.isUnlinked() && f.nodes.age(n) > lookupValidity {
 		if e, err := f.origin.stat(f.cfg.Context(&in.InHeader), s.key); err != nil {
 			return f.cfg.Status(err, "open", s.key)
 		} else if !s.matches(e.Entry, &f.cfg) {
@@ -186,7 +184,7 @@ func (f files) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) g
 
 func (f file) openWrite(h *gofuse.InHeader, flags uint32, truncate bool, out *gofuse.OpenOut) error {
 	s := f.current()
-	if s.Failed || (!s.Attached && s.unsaved()) {
+	if s.isLost() || (!s.isAttached() && s.unsaved()) {
 		return syscall.ESTALE // its writers were killed after the lookup
 	}
 	if err := f.fs.cfg.writeBehind().CheckWritable(); err != nil {
@@ -251,7 +249,7 @@ func (f files) ReadData(ctx context.Context, in *gofuse.ReadIn, alloc func(int) 
 	var buf []byte
 	var err error
 	switch {
-	case s.Failed:
+	case s.isLost():
 		return 0, stale
 	case size == 0:
 	case n.staged == nil:
@@ -347,7 +345,7 @@ func (f files) findClosings(n *node, in *gofuse.FlushIn) (closings []closing, er
 			return err
 		})
 		return closings, err
-	case before.Failed:
+	case before.isLost():
 		return nil, errDiscarded
 	case before.isEmptied() && f.inspections.Fate(in.Pid) == process.Killed:
 		f.nodes.update(n, func(s *state) { s.childKilledAt = before.Changes })
@@ -404,7 +402,7 @@ func (f files) Release(_ <-chan struct{}, in *gofuse.ReleaseIn) {
 
 // resize implements truncate and ftruncate. It requires core.paths.
 func (f file) resize(in *gofuse.SetAttrIn) error {
-	if f.current().Failed {
+	if f.current().isLost() {
 		return errDiscarded
 	}
 	ctx, cancel := f.fs.cfg.WithCaller(f.fs.ctx, &in.InHeader)

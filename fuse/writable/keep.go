@@ -43,7 +43,7 @@ const (
 func (f file) keepOpen(ctx context.Context) (kept objstore.Info, err error) {
 	s := f.current()
 	isOpen := len(f.writers) > 0 || f.writeHandles() > 0 || f.fs.cfg.Readers(s.ID) == ServedReaders
-	if !isOpen || f.staged != nil || s.StoredSize == 0 || s.Failed {
+	if !isOpen || f.staged != nil || s.StoredSize == 0 || s.isLost() {
 		return kept, nil
 	}
 	download := func() error { return f.stageStored() }
@@ -64,7 +64,7 @@ func (f file) keepOpen(ctx context.Context) (kept objstore.Info, err error) {
 		return kept, nil
 	}
 	found, findErr := f.fs.objects.findObject(ctx, s.key)
-	if findErr == nil && !f.fs.cfg.sameVersion(found.ETag, s.version) {
+	if findErr == nil && !f.fs.cfg.hasVersion(s, found.ETag) {
 		return objstore.Info{}, nil // another mount has replaced the file already
 	}
 	return objstore.Info{}, errors.Join(firstErr, err)
@@ -100,8 +100,8 @@ func (f file) unlinkKeeping(kept objstore.Info) {
 		unlink(s)
 		if kept.Key != "" {
 			s.key = kept.Key
-			s.version = kept.ETag
-			s.Kept = true
+			s.version = versionOf(kept.ETag)
+			s.name = nameKept
 		}
 	})
 }
@@ -128,9 +128,9 @@ func (c *core) dropKept(kept objstore.Info) {
 
 // endKeeping deletes the transient object of a file that nobody has open any more.
 func (f file) endKeeping() {
-	if s := f.current(); s.Kept {
+	if s := f.current(); s.name == nameKept {
 		f.fs.dropKept(s.info())
-		f.update(func(s *state) { s.Kept = false })
+		f.update(func(s *state) { s.name = nameUnlinked })
 	}
 }
 
@@ -174,7 +174,7 @@ func (c *core) moveKeptOut(dir string) error {
 }
 
 func (f file) downloadKept() error {
-	if !f.current().Kept {
+	if f.current().name != nameKept {
 		return nil
 	}
 	err := f.stageStored()

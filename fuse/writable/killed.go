@@ -34,7 +34,7 @@ func (c *core) survivesKill(s state) bool {
 func (s state) isPart() bool { return strings.HasSuffix(s.key, tree.PartSuffix) }
 
 // needsNoClose reports whether the mount stores the changes even if no writer closes the file.
-func (s state) needsNoClose() bool { return (s.Log || s.Killed) && s.unsaved() }
+func (s state) needsNoClose() bool { return (s.Log || s.content == contentKilled) && s.unsaved() }
 
 // HoldsKilled reports whether a killed process should keep waiting for its FLUSH request on node id. The request
 // started at the time since. The wait continues, up to a time limit, while the file is being stored and the origin
@@ -50,16 +50,16 @@ func (c *core) HoldsKilled(id uint64, since time.Time) bool {
 
 func isAuthor(w *writer) bool { return w.Stake == author }
 
-// markKilled records the effect of a kill on the file. It sets state.Torn if a killed writer has written data or
-// truncated stored bytes. It also sets state.Killed, so that the changes are stored, if all authors are dead and the
-// file survives kills. If a close was already failing, it sets state.Killed only for a log.
+// markKilled records the effect of a kill on the file. The content is torn if a killed writer has written data or
+// truncated stored bytes. It becomes contentKilled, so that it is stored, if all authors are dead and the file survives
+// kills. If a close was already failing, that holds only for a log.
 func (f file) markKilled(killed []*writer) {
 	s := f.current()
 	tears := func(w *writer) bool { return isAuthor(w) || (w.Stake == truncator && s.StoredSize > 0) }
 	if !s.unsaved() || !slices.ContainsFunc(killed, tears) {
 		return
 	}
-	f.update(func(s *state) { s.Torn = true })
+	f.update(tear)
 	survivor := f.findWriter(func(w *writer) bool { return isAuthor(w) && !slices.Contains(killed, w) })
 	if survivor != nil || !slices.ContainsFunc(killed, isAuthor) {
 		return
@@ -70,7 +70,11 @@ func (f file) markKilled(killed []*writer) {
 	}
 	_, f.storeErr = f.fs.closeStatus(f.node) // the timer can notice a kill before the close does
 	if s.Log || (f.fs.survivesKill(s) && f.storeErr == nil) {
-		f.update(func(s *state) { s.Killed = true })
+		f.update(func(s *state) {
+			if s.isTorn() { // the timer may have stored a log meanwhile
+				s.content = contentKilled
+			}
+		})
 	}
 }
 
@@ -88,7 +92,7 @@ func (f file) prepareEmpty(ctx context.Context) error {
 		return errKilled
 	}
 	if childWasKilled && s.StoredSize > 0 {
-		f.update(func(s *state) { s.Torn = true })
+		f.update(tear)
 	} else if err := f.fs.objects.keepPrevious(ctx, f.node); isTemporary(ctx, err) {
 		return err
 	}
@@ -124,7 +128,7 @@ func (f file) removeKilled(ctx context.Context, killed []*writer) error {
 // same file by now, so their changes are stored as a late upload, which the new writer may overwrite.
 func (f file) removeVanished(killed []*writer) error {
 	f.markKilled(killed)
-	if f.current().Killed && f.current().unsaved() {
+	if s := f.current(); s.content == contentKilled && s.unsaved() {
 		f.deferStore(nil)
 	}
 	return f.removeKilled(f.fs.ctx, killed)

@@ -44,7 +44,7 @@ func isTemporary(ctx context.Context, err error) bool {
 // prepareStore precedes each attempt to store the content that n had in state s. After errNoCopy, the content must
 // not be stored.
 func (o objectWriter) prepareStore(ctx context.Context, n *node, content *staging.File, s state) error {
-	if !s.Torn {
+	if !s.isTorn() {
 		return nil
 	}
 	err := o.keepPrevious(ctx, n)
@@ -53,7 +53,7 @@ func (o objectWriter) prepareStore(ctx context.Context, n *node, content *stagin
 		return err
 	case err != nil:
 		return fmt.Errorf("%w: %v", errNoCopy, err) // without its class, which is not that of a store
-	case !s.Killed || !s.Deferred:
+	case s.content != contentKilled || !s.Deferred:
 		return nil
 	}
 	if err := o.announceLate(ctx, s.key, content); isTemporary(ctx, err) {
@@ -66,7 +66,7 @@ func (o objectWriter) prepareStore(ctx context.Context, n *node, content *stagin
 // version only once.
 func (o objectWriter) keepPrevious(ctx context.Context, n *node) error {
 	s := o.nodes.state(n)
-	if s.Appended || s.StoredSize == 0 || s.copiedVersion == s.version {
+	if s.onlyGrew() || s.StoredSize == 0 || s.copiedVersion == s.version {
 		return nil
 	}
 	to := o.previousKey(s.key)
@@ -79,7 +79,7 @@ func (o objectWriter) keepPrevious(ctx context.Context, n *node) error {
 		return err
 	}
 	found, findErr := o.findObject(ctx, s.key)
-	if findErr == nil && !o.cfg.sameVersion(found.ETag, s.version) {
+	if findErr == nil && !o.cfg.hasVersion(s, found.ETag) {
 		return nil // the version is gone, which the conditional store handles
 	}
 	return errors.Join(err, findErr)

@@ -59,15 +59,15 @@ func (c *core) openLeases() {
 	needed := c.restoreLocks()
 	for _, n := range c.nodes.byID {
 		s := n.state
-		if s.Claimed {
+		if s.creation == creationClaimed {
 			needed[objstore.TransientKey(s.key, forCreation)] = whole
 		}
-		if s.Kept && objstore.IsTransientFor(s.key, forOpenFile) { // version 0.8 has used another name, and no lease
+		if s.name == nameKept && objstore.IsTransientFor(s.key, forOpenFile) { // version 0.8 has taken no lease
 			needed[keepingKey(s.key)] = whole
 		}
 		if s.Rename.NewParent != 0 {
 			needed[objstore.TransientKey(s.key, forRemoval)] = whole
-			needed[objstore.TransientKey(c.keyOf(s.Rename.NewParent, s.version), forRemoval)] = whole
+			needed[objstore.TransientKey(c.keyOf(s.Rename.NewParent, s.renameTo), forRemoval)] = whole
 		}
 	}
 	for key, slot := range c.nodes.savedLeases {
@@ -136,7 +136,7 @@ func (c *core) fence(ctx context.Context, thread uint32, changed *node) error {
 	doubtful := c.locks.doubtful(c.leases)
 	for _, n := range c.nodes.beingWritten() {
 		s := c.nodes.state(n)
-		if !s.Claimed {
+		if s.creation != creationClaimed {
 			continue
 		}
 		if key := objstore.TransientKey(s.key, forCreation); c.leases.Doubts(key) {

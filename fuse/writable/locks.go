@@ -353,7 +353,7 @@ func (c *core) followNames() {
 	nodes := c.locks.lockedNodes()
 	for _, wantUnlinked := range []bool{true, false} { // a replaced file makes room first
 		for _, n := range nodes {
-			if c.nodes.state(n).Unlinked == wantUnlinked {
+			if c.nodes.state(n).isUnlinked() == wantUnlinked {
 				c.followName(n)
 			}
 		}

@@ -59,7 +59,7 @@ const privateLockPrefix = "\x00"
 // lockName returns the key of the lease for the locks of a file. A version from another mount gets a new node, but is
 // the same file to a program, so locks belong to the name.
 func lockName(s state) string {
-	if s.Unlinked {
+	if s.isUnlinked() {
 		return fmt.Sprint(privateLockPrefix, s.ID)
 	}
 	return objstore.TransientKey(s.key, objstore.ForLocks)

@@ -69,14 +69,14 @@ func (s state) isBetweenStores(now time.Time) bool {
 
 // isLazy reports whether a close may succeed and leave the changes of a file to the timer.
 func (c *core) isLazy(s state) bool {
-	return s.Log && s.Appended && s.unsaved() && c.cfg.LazyAppends.Match(s.key)
+	return s.Log && s.onlyGrew() && s.unsaved() && c.cfg.LazyAppends.Match(s.key)
 }
 
 // awaitsTimer reports whether the changes must be kept although the file may have no writer.
 func (s state) awaitsTimer() bool { return s.Deferred && s.needsNoClose() }
 
 // isOrphan reports whether the file has only the data of killed writers, and has lost its name.
-func (s state) isOrphan() bool { return s.unsaved() && !s.Writing && !s.Attached && s.Size > 0 }
+func (s state) isOrphan() bool { return s.unsaved() && !s.Writing && !s.isAttached() && s.Size > 0 }
 
 // deferStore leaves the changes of a log or of killed writers to the timer. cause is the error of a store, or nil.
 func (f file) deferStore(cause error) {

@@ -64,7 +64,7 @@ func (l logUploader) tidy(n *node, storeErr error) {
 	s := file.current()
 	switch {
 	case s.awaitsTimer() && (errors.Is(storeErr, objstore.ErrChanged) || errors.Is(storeErr, ErrUnusable)),
-		s.Torn && errors.Is(storeErr, errNoCopy):
+		s.isTorn() && errors.Is(storeErr, errNoCopy):
 		_ = file.discard(storeErr)
 	case s.isOrphan(): // until a sync, a child that has inherited a descriptor can complete it
 		if s.Awaited != 0 {

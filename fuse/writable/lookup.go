@@ -81,7 +81,7 @@ func (r resolver) query(h *gofuse.InHeader, key string, known state) (*entry, co
 	listed, ok := r.listedForUnlink(h, path.Base(key))
 	mayBeLink := listed.Size == objstore.LinkBytes // the unlink may then be of a path that leads through it
 	if ok && !known.isDir() && !mayBeLink {
-		if (known.Written || known.Writing) && !known.Failed {
+		if (known.Written || known.Writing) && !known.isLost() {
 			return nil, confirmation{}, nil // the node may be newer than the listing
 		}
 		return &entry{Entry: listed}, confirmation{}, nil
@@ -121,7 +121,7 @@ func (r resolver) queryOrigin(
 	if err := r.followUpload(ctx, known, e); err != nil {
 		return nil, confirmation{}, err
 	}
-	neverStored := known.Failed && known.version == "" && e.Kind == 0
+	neverStored := known.isLost() && !known.version.exists() && e.Kind == 0
 	if neverStored && r.isUnlinking(h) {
 		return nil, confirmation{}, nil // a program removes its temporary file after an error, and must find it
 	}
@@ -279,7 +279,7 @@ const (
 // reconcile compares the node of a name with e, the origin's response, which is nil if none was needed. before and now
 // are the node's states around the request. They are zero if there is no node.
 func reconcile(before, now state, e *entry, cfg *Config) resolution {
-	changedMeanwhile := now.ID != before.ID || now.version != before.version || now.Failed != before.Failed
+	changedMeanwhile := now.ID != before.ID || now.version != before.version || now.isLost() != before.isLost()
 	switch {
 	case now.local(): // the origin does not have the current content
 		return keepNode

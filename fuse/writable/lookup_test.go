@@ -26,13 +26,15 @@ type laterBackend struct {
 func TestReconcile(t *testing.T) {
 	node := func(a attrs) state {
 		a.ID = 2
-		return state{attrs: a, version: "old"}
+		return state{attrs: a, version: versionOf("old")}
 	}
 	file := func(etag string, size int64) *entry {
 		return &entry{Entry: tree.Entry{Kind: tree.File, ETag: etag, Size: size}}
 	}
 	link := func(etag string) *entry { return &entry{Entry: file(etag, 1).Entry, linkTarget: "target"} }
 	stored := node(attrs{StoredSize: 1})
+	unsaved := node(attrs{})
+	unsaved.content = contentChanged
 	open := node(attrs{StoredSize: 1, Writing: true})
 	for name, c := range map[string]struct {
 		node        state
@@ -40,7 +42,7 @@ func TestReconcile(t *testing.T) {
 		writeBehind bool
 		want        resolution
 	}{
-		"unsaved changes":   {node(attrs{Dirty: true}), file("new", 1), false, keepNode},
+		"unsaved changes":   {unsaved, file("new", 1), false, keepNode},
 		"no request":        {stored, nil, false, keepNode},
 		"same file":         {stored, file("old", 1), false, refreshNode},
 		"same link":         {node(attrs{StoredSize: 1, Mode: syscall.S_IFLNK}), link("old"), false, refreshNode},
@@ -66,8 +68,8 @@ func TestReconcile(t *testing.T) {
 	}
 	for name, change := range map[string]func(*state){
 		"replaced": func(s *state) { s.ID++ },
-		"stored":   func(s *state) { s.version = "new" },
-		"failed":   func(s *state) { s.Failed = true },
+		"stored":   func(s *state) { s.version = versionOf("new") },
+		"failed":   func(s *state) { s.content = contentLost },
 	} {
 		now := stored
 		change(&now)
@@ -135,22 +137,23 @@ func newResolver(t *testing.T, b *countingBucket, key, hints string) resolver {
 }
 
 func TestRequestsOfALookup(t *testing.T) {
-	failed := attrs{ID: 2, Written: true, Failed: true}
+	failed := attrs{ID: 2, Written: true}
 	dir := attrs{ID: 2, Mode: syscall.S_IFDIR}
 	for _, c := range []struct {
 		key, hints, version string
 		known               attrs
+		content             contentState
 		requests            int64
 		keepsNode           bool
 	}{
 		{key: "file", requests: 2},
-		{key: "file", known: attrs{ID: 2, Dirty: true}, keepsNode: true},
+		{key: "file", known: attrs{ID: 2}, content: contentChanged, keepsNode: true},
 		{key: "file", hints: "unlinking, listed"},
 		{key: "file", hints: "unlinking, listed as a link", requests: 2},
 		{key: "file", hints: "unlinking, listed", known: attrs{ID: 2, Written: true}, keepsNode: true},
 		{key: "file", hints: "unlinking, listed", known: attrs{ID: 2, Writing: true}, keepsNode: true},
-		{key: "file", hints: "unlinking, listed", known: failed},
-		{key: "file", hints: "unlinking", known: failed, requests: 1},
+		{key: "file", hints: "unlinking, listed", known: failed, content: contentLost},
+		{key: "file", hints: "unlinking", known: failed, content: contentLost, requests: 1},
 		{key: "file", hints: "sibling", requests: 1},
 		{key: "file", hints: "restore", requests: 3},
 		{key: "file", hints: "restore", known: attrs{ID: 2}, requests: 1},
@@ -159,15 +162,15 @@ func TestRequestsOfALookup(t *testing.T) {
 		{key: "dir", hints: "sibling, confirmed", known: dir, keepsNode: true},
 		{key: "dir", hints: "sibling", requests: 5}, // two lookups, and the search for its time
 		{key: "missing", hints: "restore, unlinking", requests: 2},
-		{key: "missing", known: failed, requests: 2},
-		{key: "missing", hints: "unlinking", known: failed, requests: 2, keepsNode: true},
-		{key: "missing", hints: "unlinking", known: failed, version: "e", requests: 2},
+		{key: "missing", known: failed, content: contentLost, requests: 2},
+		{key: "missing", hints: "unlinking", known: failed, content: contentLost, requests: 2, keepsNode: true},
+		{key: "missing", hints: "unlinking", known: failed, content: contentLost, version: "e", requests: 2},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			b := &countingBucket{objects: objstoretest.NewMem()}
 			b.objects.Put("file", []byte{1})
 			b.objects.Put("dir/sub/file", []byte{1})
-			known := state{attrs: c.known, version: c.version}
+			known := state{attrs: c.known, version: versionOf(c.version), content: c.content}
 			e, _, err := newResolver(t, b, c.key, c.hints).query(new(gofuse.InHeader), c.key, known)
 			if err != nil || (e == nil) != c.keepsNode || b.requests.Load() != c.requests {
 				t.Errorf("%+v: got %+v, %v after %d requests", c, e, err, b.requests.Load())

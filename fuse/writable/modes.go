@@ -38,8 +38,8 @@ func (s state) chosenMode() uint32 {
 
 // storeMode applies a mode to the stored form of s in a directory origin, which other users can read without a mount.
 func (c *core) storeMode(ctx context.Context, s state, mode uint32) error {
-	isStored := s.version != "" || (s.isDir() && s.ID != gofuse.FUSE_ROOT_ID)
-	if c.cfg.Bucket.IsObjectStore() || !isStored || s.Unlinked || s.isLink() {
+	isStored := s.version.exists() || (s.isDir() && s.ID != gofuse.FUSE_ROOT_ID)
+	if c.cfg.Bucket.IsObjectStore() || !isStored || s.isUnlinked() || s.isLink() {
 		return nil
 	}
 	shown := s.knownMode()

@@ -20,7 +20,7 @@ const copyStepBytes = 1 << 20
 // modify applies a change to the staging file. The change preserves at most the first keep bytes of the content. If the
 // daemon is killed, the saved state allows the next daemon to repeat the change.
 func (f file) modify(keep int64, change func(*staging.File) error) error {
-	if f.current().Failed {
+	if f.current().isLost() {
 		// The kernel turns an error in a large write into a short count, so repeat the cause.
 		return cmp.Or(f.failure, errDiscarded)
 	}
@@ -35,7 +35,7 @@ func (f file) modify(keep int64, change func(*staging.File) error) error {
 		s.Staging = id
 		s.Size = min(keep, f.staged.Size())
 		s.Changes++
-		s.Dirty = true
+		s.become(max(s.content, contentChanged))
 		s.Written = true
 		s.hasChosenTime = false
 		s.isComplete = false
@@ -81,7 +81,7 @@ func (f file) stage(keep int64) (staging.ID, error) {
 		staged.Close()
 		return 0, err
 	}
-	staged.KeepsKey = keep > 0 && s.version != ""
+	staged.KeepsKey = keep > 0 && s.version.exists()
 	f.staged = staged
 	return id, nil
 }
@@ -133,7 +133,7 @@ var errOutdated = fmt.Errorf("%w", objstore.ErrChanged)
 
 // write serves a WRITE request. It returns errOutdated only if mayCatchUp is set.
 func (f file) write(in *gofuse.WriteIn, data []byte, mayCatchUp bool) error {
-	if f.current().Failed {
+	if f.current().isLost() {
 		return cmp.Or(f.failure, errDiscarded)
 	}
 	w, err := f.join(in.Fh, in.Pid, heir)
@@ -141,7 +141,7 @@ func (f file) write(in *gofuse.WriteIn, data []byte, mayCatchUp bool) error {
 		return f.failChange(err)
 	}
 	isAppend := in.Flags&syscall.O_APPEND != 0
-	if s := f.current(); isAppend && mayCatchUp && f.staged == nil && !s.Unlinked {
+	if s := f.current(); isAppend && mayCatchUp && f.staged == nil && !s.isUnlinked() {
 		err := f.stageStored()
 		if isOutdated(err) {
 			return errOutdated
@@ -164,8 +164,12 @@ func (f file) write(in *gofuse.WriteIn, data []byte, mayCatchUp bool) error {
 		if off <= s.gapless {
 			s.gapless = max(s.gapless, off+int64(len(data)))
 		}
-		s.Joinable = isAppend && s.Appended && (s.Joinable || !s.Dirty)
-		s.Killed = false // the close or death of w stores the file
+		if !isAppend {
+			s.edit = min(s.edit, editExtended)
+		} else if s.onlyGrew() && !s.local() {
+			s.edit = editJoinable
+		}
+		s.become(min(s.content, contentTorn)) // the close or death of w stores the file
 	})
 	return f.modify(maxFileBytes, func(staged *staging.File) error {
 		f.noteOpened(w)
@@ -174,26 +178,26 @@ func (f file) write(in *gofuse.WriteIn, data []byte, mayCatchUp bool) error {
 	})
 }
 
-// noteChange updates Appended before a write at off, or a truncation to that size.
+// noteChange updates s.edit before a write at off, or a truncation to that size.
 func (s *state) noteChange(off int64) {
 	if off < s.Size {
-		s.Appended = false
+		s.edit = editRewritten
 		s.rewrittenAt = s.Changes + 1
-	} else if !s.Dirty || s.isNew() {
-		s.Appended = true
+	} else if !s.local() || s.isNew() {
+		s.edit = max(s.edit, editExtended)
 	}
 }
 
 // mayStream reports whether the file can be sent while it is written. A log is stored from copies, an unlinked file
 // never, and a temporary file of the get command only under its final name.
-func (s state) mayStream() bool { return !s.Log && !s.Unlinked && !s.isPart() }
+func (s state) mayStream() bool { return !s.Log && !s.isUnlinked() && !s.isPart() }
 
 // stream lets the backend send a file early, if the file is likely to be stored under its present name.
 func (f file) stream(staged *staging.File) {
 	streamer, ok := f.fs.cfg.Backend.(Streamer)
 	s := f.current()
 	if ok && s.mayStream() {
-		streamer.Stream(staged, s.key, s.version)
+		streamer.Stream(staged, s.key, s.version.tag())
 	}
 }
 
@@ -203,7 +207,7 @@ func (f file) truncate(w *writer, size uint64) error {
 	if size > maxFileBytes {
 		return f.failChange(syscall.EFBIG)
 	}
-	if size == 0 && s.Size == 0 && !s.Dirty && !s.Failed {
+	if size == 0 && s.Size == 0 && s.content == contentStored {
 		// Programs truncate a lock file each time they poll it, which must not cost an upload.
 		f.update(func(s *state) { s.ModTime = time.Now().UnixNano() })
 		return nil
@@ -216,7 +220,7 @@ func (f file) truncate(w *writer, size uint64) error {
 	f.update(func(s *state) {
 		s.noteChange(int64(size))
 		s.gapless = min(s.gapless, int64(size))
-		s.Joinable = false
+		s.edit = min(s.edit, editExtended)
 	})
 	for _, other := range f.writers {
 		if other == w || w == nil { // without a handle, the caller leaves the store to the writers
@@ -229,7 +233,7 @@ func (f file) truncate(w *writer, size uint64) error {
 // startOver is called before a truncation to zero, and resets the state that earlier writers have left. If a killed
 // writer's data is still waiting for upload, it is set aside, because the new content may never be stored.
 func (f file) startOver() error {
-	if s := f.current(); s.Killed && s.unsaved() {
+	if s := f.current(); s.content == contentKilled && s.unsaved() {
 		if err := f.rememberAttempt(); err != nil { // needs the staging file, which recordLoss takes
 			return err
 		}
@@ -241,8 +245,7 @@ func (f file) startOver() error {
 	}
 	f.update(func(s *state) {
 		s.Log = false
-		s.Killed = false
-		s.Torn = false
+		s.become(min(s.content, contentChanged))
 	})
 	return nil
 }

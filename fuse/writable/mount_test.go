@@ -57,6 +57,7 @@ func mountOrigin(t *testing.T, origin string, atomicFiles pattern.List) *mount {
 		Writable: true, Metadata: m, Data: m, Writes: m, Cluster: m,
 		LazyAppends: "events *.lazy", AtomicFiles: atomicFiles,
 		Retrying: func(string, time.Time) error { return nil },
+		Logger:   writable.InvariantLogger(t),
 	})
 	m.ok(err)
 	m.ok(m.session.Mount(t.TempDir()))

@@ -132,7 +132,7 @@ func (f file) closeIfUnused() {
 	if len(f.handles) > 0 || len(f.writers) > 0 || s.awaitsTimer() {
 		return
 	}
-	if s.Unlinked && f.fs.cfg.Readers(s.ID) != NoReaders { // from before a restart
+	if s.isUnlinked() && f.fs.cfg.Readers(s.ID) != NoReaders { // from before a restart
 		return
 	}
 	f.endKeeping()
@@ -141,7 +141,7 @@ func (f file) closeIfUnused() {
 		if f.current().unsaved() { // the file system is stopping
 			return
 		}
-	} else if s.Dirty { // an unlinked file
+	} else if s.content != contentStored { // unlinked, or lost already
 		f.invalidate()
 	}
 	f.closeStaged()
@@ -164,7 +164,7 @@ func (f file) discard(cause error) error {
 		return cause
 	}
 	f.awaitUpload()
-	if !f.current().Failed {
+	if !f.current().isLost() {
 		f.recordLoss(cause)
 	}
 	f.invalidate()
@@ -175,7 +175,7 @@ func (f file) discard(cause error) error {
 func (f file) invalidate() {
 	f.fs.endClaim(f.node, 0)
 	f.update(func(s *state) {
-		s.Failed = true
+		s.content = contentLost
 		s.Writing = false
 	})
 	f.closeStaged()

@@ -108,7 +108,7 @@ type remover func(ctx context.Context, parent uint64, change func(objstore.Names
 func (o objectWriter) deleteObject(
 	ctx context.Context, from remover, parent uint64, s state, remove func(objstore.Namespace) error,
 ) error {
-	if s.version == "" {
+	if !s.version.exists() {
 		return nil
 	}
 	err := from(ctx, parent, remove)

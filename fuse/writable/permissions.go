@@ -43,7 +43,7 @@ func (f *FS) DescribeName(parent uint64, name string) Description {
 func (c *core) describe(s state) Description {
 	d := Description{
 		ID: s.ID, Key: s.key, Version: s.info().ETag, Target: s.linkTarget,
-		IsDir: s.isDir(), IsLocal: s.local(), IsUnlinked: s.Unlinked, IsBehind: c.cfg.writeBehind() != Immediate,
+		IsDir: s.isDir(), IsLocal: s.local(), IsUnlinked: s.isUnlinked(), IsBehind: c.cfg.writeBehind() != Immediate,
 		Mode: s.knownMode() & 0o777, HasOwnMode: s.HasMode, Creator: s.Creator,
 	}
 	if d.IsDir && d.Key != "" && d.Key[len(d.Key)-1] != '/' {

@@ -13,8 +13,7 @@ const pollValidity = 5 * time.Second
 // isPollDue reports whether a GETATTR of n must ask the origin. Only fstat comes without a lookup just before.
 func (c *core) isPollDue(n *node) bool {
 	s := c.nodes.state(n)
-	isStored := s.version != "" && s.version != joinedVersion && s.version != claimedVersion && !s.isDir()
-	if !isStored || s.changing() || s.Unlinked || c.nodes.age(n) <= pollValidity {
+	if !s.version.isObject() || s.changing() || s.isUnlinked() || c.nodes.age(n) <= pollValidity {
 		return false
 	}
 	return time.Since(time.Unix(0, n.polledAt.Load())).Abs() > pollValidity && c.mayBeLog(s.key)

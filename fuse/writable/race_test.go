@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -137,7 +136,7 @@ func (r *race) mount(t *testing.T) *FS {
 	}
 	t.Cleanup(func() { state.Close() })
 	f, err := New(Config{
-		Metadata: r, Backend: r, Cluster: r, State: state, OpenFiles: new(atomic.Int64), Logger: slog.New(slog.DiscardHandler),
+		Metadata: r, Backend: r, Cluster: r, State: state, OpenFiles: new(atomic.Int64), Logger: InvariantLogger(t),
 		Open:     func(_ string, version objstore.Info) (Reader, error) { return raceReader{r, version}, nil },
 		Retrying: func(string, time.Time) error { return nil },
 		Fate:     func(*gofuse.InHeader) process.Fate { return process.Running },

@@ -83,8 +83,7 @@ func (e exclusion) end() {
 func (c *core) takeFile(ctx context.Context, h *gofuse.InHeader, n *node) (exclusion, objstore.Target, error) {
 	s := c.nodes.state(n)
 	known := objstore.Target{Info: s.info()}
-	hasVersion := s.version != joinedVersion && s.version != claimedVersion
-	if s.version == "" || (hasVersion && c.cfg.Backend.DecidesRemovals()) {
+	if !s.version.exists() || (s.version.isObject() && c.cfg.Backend.DecidesRemovals()) {
 		return exclusion{}, known, nil
 	}
 	e, err := c.exclude(ctx, s.key)
@@ -92,7 +91,7 @@ func (c *core) takeFile(ctx context.Context, h *gofuse.InHeader, n *node) (exclu
 		return e, known, err
 	}
 	found := objstore.Target{Info: e.found, IsEarly: true}
-	if found.ETag == "" || !c.cfg.sameVersion(found.ETag, s.version) {
+	if found.ETag == "" || !c.cfg.hasVersion(s, found.ETag) {
 		var current foundObject
 		current, err = c.objects.findObject(ctx, s.key)
 		found = objstore.Target{Info: current.Info}

@@ -96,7 +96,7 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 	switch caller, _ := process.ID(h.Pid); {
 	case ctx.Err() != nil:
 		return ctx.Err()
-	case old.Failed || (lost && writer == caller && !old.Dirty):
+	case old.isLost() || (lost && writer == caller && !old.local()):
 		return errDiscarded // the object lacks data that the caller wrote
 	case isInTransit:
 		staged := src.staged
@@ -104,7 +104,7 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 		defer func() { staged.IsInTransit = false }()
 		err = file{src, r.core}.commit(ctx)
 		old = r.nodes.state(src)
-	case old.Dirty && old.Joinable && old.version != "": // other mounts may have appended to the old name
+	case old.local() && old.isJoinable() && old.version.exists(): // other mounts may have appended to the old name
 		err = file{src, r.core}.commit(ctx)
 		old = r.nodes.state(src)
 	}
@@ -112,7 +112,7 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 		return err
 	}
 	var checking errgroup.Group
-	if old.version != "" && !kernel.IsResent(h) {
+	if old.version.exists() && !kernel.IsResent(h) {
 		checking.Go(func() error { return r.checkFileUnlocked(ctx, old) })
 	}
 	e, current, err := r.takeFile(ctx, h, src)
@@ -121,8 +121,8 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 		return err
 	}
 	mayBeUploaded := r.cfg.writeBehind() != Immediate // which changes its tag
-	isReplaced := !mayBeUploaded && !r.cfg.sameVersion(current.ETag, old.version)
-	if !old.Dirty && (isReplaced || old.version == joinedVersion) {
+	isReplaced := !mayBeUploaded && !r.cfg.hasVersion(old, current.ETag)
+	if !old.local() && (isReplaced || old.version.kind == versionJoined) {
 		return syscall.ESTALE // the kernel repeats the lookup and the rename
 	}
 	var kept objstore.Info
@@ -145,9 +145,9 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 	if dst != nil {
 		file{dst, r.core}.unlinkKeeping(kept)
 	}
-	if old.Dirty {
+	if old.local() {
 		err = r.objects.deleteObject(ctx, r.objects.removeFrom, h.NodeId, old, func(w objstore.Namespace) error {
-			return w.Delete(ctx, old.key, old.version, current)
+			return w.Delete(ctx, old.key, old.version.tag(), current)
 		})
 	}
 	if errors.Is(err, objstore.ErrChanged) { // that save counts as later than the rename
@@ -175,8 +175,8 @@ func (r renamer) checkFileUnlocked(ctx context.Context, s state) error {
 // new file again, because most of it has been uploaded there. Only the new name is cached, through the populator.
 func (r renamer) transit(s state) (Populator, bool) {
 	populator, ok := r.cfg.Backend.(Populator)
-	isStreamed := s.mayStream() && !s.Joinable && r.cfg.Bucket.IsObjectStore() && r.cfg.writeBehind() == Immediate
-	isLargeAndNew := s.Dirty && s.version == "" && s.Size >= minCopiedBytes
+	isStreamed := s.mayStream() && !s.isJoinable() && r.cfg.Bucket.IsObjectStore() && r.cfg.writeBehind() == Immediate
+	isLargeAndNew := s.local() && !s.version.exists() && s.Size >= minCopiedBytes
 	return populator, ok && isStreamed && isLargeAndNew && populator.MayDelete()
 }
 
@@ -197,14 +197,14 @@ func (r renamer) storeAs(
 	if in.Flags&unix.RENAME_NOREPLACE == 0 {
 		rule = func(objstore.Info, time.Duration) bool { return true } // the last rename wins
 	}
-	if target.ETag == joinedVersion || target.ETag == claimedVersion {
+	if v := versionOf(target.ETag); v.exists() && !v.isObject() {
 		found, err := r.objects.findObject(ctx, target.Key)
 		if err != nil {
 			return objstore.Info{}, err
 		}
 		target.ETag = found.ETag
 	}
-	if old.Dirty {
+	if old.local() {
 		v := src.newSave(*target, rule)
 		defer func() { *target = v.target }()
 		return r.objects.save(ctx, v)

@@ -30,7 +30,7 @@ const (
 var errRenameFailed = errors.New("the rename failed after a restart")
 
 // A renameIntent records the latest rename of a directory in its node, so that the next daemon can
-// complete it and answer the resent request. While it is unfinished, state.version is the new name.
+// complete it and answer the resent request.
 type renameIntent struct {
 	Request              uint64
 	OldParent, NewParent uint64 // node IDs; 0 when the rename has ended
@@ -39,7 +39,7 @@ type renameIntent struct {
 // endRename marks the rename as ended, successfully or not.
 func endRename(s *state) {
 	s.Rename = renameIntent{Request: s.Rename.Request}
-	s.version = ""
+	s.renameTo = ""
 }
 
 // renameDir moves a directory. Open files below it follow, and are stored when they are closed. It
@@ -71,7 +71,7 @@ func (r renamer) renameDir(ctx context.Context, in *gofuse.RenameIn, dir *node, 
 	}
 	r.nodes.update(dir, func(s *state) {
 		s.Rename = renameIntent{Request: kernel.RequestID(&in.InHeader), OldParent: in.NodeId, NewParent: in.Newdir}
-		s.version = newName
+		s.renameTo = newName
 	})
 	moves, err := r.moveObjects(dir, to, e)
 	if err := r.finishRename(dir, to, moves, err); err != nil {
@@ -168,8 +168,8 @@ func (r renamer) finishRename(dir *node, to string, moves []objstore.Moved, move
 		n.closeReader()
 		r.nodes.update(n, func(s *state) {
 			m, ok := byKey[s.key]
-			if ok && r.cfg.sameVersion(m.From.ETag, s.version) {
-				s.version = m.To.ETag
+			if ok && r.cfg.hasVersion(*s, m.From.ETag) {
+				s.version = versionOf(m.To.ETag)
 			}
 			s.key = to + strings.TrimPrefix(s.key, from)
 		})
@@ -224,7 +224,7 @@ func (r renamer) lockUnfinishedRenames() (resume []func()) {
 		if s.Rename.NewParent == 0 {
 			continue
 		}
-		to := r.keyOf(s.Rename.NewParent, s.version)
+		to := r.keyOf(s.Rename.NewParent, s.renameTo)
 		if to == "" {
 			r.nodes.update(dir, endRename)
 			continue
@@ -279,7 +279,7 @@ func (r renamer) findEarlierMoves(
 	lookups.SetLimit(parallelNodes)
 	for i, n := range nodes {
 		s := r.nodes.state(n)
-		if s.isDir() || s.version == "" || isKnown[s.key] {
+		if s.isDir() || !s.version.exists() || isKnown[s.key] {
 			continue
 		}
 		lookups.Go(func() error {

@@ -97,7 +97,7 @@ func (c closing) age() time.Duration { return c.started.Sub(time.Unix(0, c.write
 // neither the file's age nor took, the duration of the last step, may exceed the limits above.
 func (c closing) mayReplace(took time.Duration) bool {
 	s := c.fs.nodes.state(c.node)
-	if s.Log || s.Torn || c.age() > maxReplaceAge+maxStoreTime(s.Size) {
+	if s.Log || s.isTorn() || c.age() > maxReplaceAge+maxStoreTime(s.Size) {
 		return false
 	}
 	_, failure := c.fs.closeStatus(c.node)
@@ -146,10 +146,9 @@ func (f file) yield(ctx context.Context) {
 	o.noteReplaced(fmt.Sprintf("a save of %q has given way to a writer that opened the file later; %s",
 		o.pathOf(s.key), outcome))
 	f.update(func(s *state) {
-		s.adopt(objstore.Info{ETag: joinedVersion, Size: s.Size})
-		s.Dirty = false
-		s.Storing = false
-		s.Attached = false
+		s.adopt(objstore.Info{ETag: joinedTag, Size: s.Size})
+		s.become(contentStored)
+		detach(s)
 	})
 	for _, w := range f.writers {
 		f.setStake(w, noStake)

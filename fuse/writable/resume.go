@@ -18,7 +18,7 @@ func (f *FS) resume() {
 		if s.Deferred {
 			f.chargeDeferred()
 		}
-		if s.Failed && s.Attached {
+		if s.isLost() && s.isAttached() {
 			f.nodes.lost.Add(s.key, s.Writer)
 		}
 	}
@@ -28,18 +28,18 @@ func (f *FS) resume() {
 func (f file) resume() error {
 	f.update(func(s *state) { s.Writing = len(f.writers) > 0 })
 	s := f.current()
-	if s.Failed || s.isNew() { // the create of a new file was interrupted, and starts again
+	if s.isLost() || s.isNew() { // the create of a new file was interrupted, and starts again
 		f.invalidate()
 		if s.isNew() {
 			f.fs.nodes.forget(s.ID, s.Lookups)
 		}
 		return nil
 	}
-	if s.Staging == 0 && !s.Dirty {
+	if s.Staging == 0 && !s.local() {
 		return nil
 	}
 	err := f.reopenStaged(s)
-	if err != nil && !s.Dirty {
+	if err != nil && !s.local() {
 		f.closeStaged() // the stored object has the same content
 		return nil
 	}

@@ -39,13 +39,13 @@ func (o objectWriter) save(ctx context.Context, v *save) (objstore.Info, error) 
 	v.content.Saved.Mode = v.of.chosenMode()
 	v.content.Saved.FileTime = v.of.chosenTime()
 	isRename := v.target.Key != v.of.key
-	isInherited := v.node.inherited && v.of.Appended // its staging file has lost the flag
+	isInherited := v.node.inherited && v.of.onlyGrew() // its staging file has lost the flag
 	v.content.KeepsKey = (v.content.KeepsKey || isInherited) && !isRename
-	if v.of.Joinable && !isRename {
+	if v.of.isJoinable() && !isRename {
 		return o.saveAppends(ctx, v)
 	}
 	// If the name must be new, a version with the same content is a rival's, unless an earlier try may have made it.
-	mustBeNew := v.target.ETag == "" && (v.of.Exclusive || isRename) && v.rule == nil
+	mustBeNew := v.target.ETag == "" && (v.of.creation != creationPlain || isRename) && v.rule == nil
 	v.acceptsEqual = !mustBeNew || v.of.Storing
 	return o.replace(ctx, &v.target, v.rule, func() (objstore.Info, error) {
 		earlier := o.nodes.state(v.node).Attempt
@@ -57,7 +57,7 @@ func (o objectWriter) save(ctx context.Context, v *save) (objstore.Info, error) 
 // recordStore records that n was stored as the object info. changes is the value of state.Changes for the stored
 // content, and replaced is the version that the store overwrote.
 func (o objectWriter) recordStore(n *node, changes uint64, info, replaced objstore.Info) {
-	if s := o.nodes.state(n); s.Torn {
+	if s := o.nodes.state(n); s.isTorn() {
 		o.noteTorn(s)
 	}
 	o.endClaim(n, claimLinger)
@@ -65,14 +65,18 @@ func (o objectWriter) recordStore(n *node, changes uint64, info, replaced objsto
 		s.key = info.Key
 		s.Log = s.Log && o.mayBeLog(s.key) // it may have been renamed
 		s.adopt(info)
-		s.Attached = s.Attached || info.ETag != joinedVersion
-		s.Exclusive = false
+		if s.version.isObject() {
+			attach(s)
+		}
+		s.creation = creationPlain
 		s.OriginTime = max(info.ModTime.UnixNano(), time.Now().UnixNano())
-		s.Dirty = s.Changes != changes
-		s.Killed = s.Killed && s.Dirty
-		s.Torn = s.Torn && s.Dirty
-		s.Appended = s.rewrittenAt <= changes
-		s.copiedVersion = ""
+		if s.Changes == changes {
+			s.become(contentStored)
+		}
+		if s.rewrittenAt <= changes {
+			s.edit = max(s.edit, editExtended)
+		}
+		s.copiedVersion = version{}
 		s.gapless = 0
 		s.Storing = false
 		s.StoredAt = time.Now().UnixNano()
@@ -83,7 +87,7 @@ func (o objectWriter) recordStore(n *node, changes uint64, info, replaced objsto
 	n.overdue.Store(nil)
 	o.nodes.lost.Remove(info.Key)
 	o.nodes.replaced.Remove(info.Key)
-	if replaced.ETag != "" && replaced.ETag != info.ETag && replaced.ETag != joinedVersion {
+	if versionOf(replaced.ETag).isObject() && replaced.ETag != info.ETag {
 		o.cfg.Backend.Removed(replaced)
 	}
 }
@@ -103,10 +107,11 @@ func (o objectWriter) put(ctx context.Context, v *save, earlier attempt) (info o
 
 // write makes one conditional write.
 func (o objectWriter) write(ctx context.Context, content *staging.File, target objstore.Info) (objstore.Info, error) {
-	switch target.ETag {
-	case joinedVersion, claimedVersion:
+	switch versionOf(target.ETag).kind {
+	case versionStored:
+	case versionJoined, versionClaimed:
 		return objstore.Info{}, objstore.ErrChanged
-	case "":
+	case versionNone:
 		if err := o.checkParent(ctx, target.Key); err != nil {
 			return objstore.Info{}, fmt.Errorf("directory of %q: %w", target.Key, err)
 		}

@@ -38,7 +38,7 @@ type Source struct {
 	// does not see later changes to it.
 	Detachable bool
 
-	version string
+	version version
 }
 
 // MayChangeInPlace reports whether a file is of a kind that programs change while others read it: an SQLite database,
@@ -62,7 +62,7 @@ type sources struct {
 func (ss sources) SourceOf(ctx context.Context, id uint64) (Source, bool) {
 	n := ss.nodes.get(id)
 	s := ss.nodes.state(n)
-	if n == nil || s.changing() || s.Failed || s.version == "" || s.version == joinedVersion {
+	if n == nil || s.changing() || s.isLost() || !s.version.isObject() {
 		return Source{}, false
 	}
 	objects, err := ss.cfg.writeBehind().Locate(ctx, s.info())
@@ -92,8 +92,8 @@ func (n *node) writeHandles() (count int) {
 // IsCurrent reports whether source, an earlier result of SourceOf, still holds the current content of file id.
 func (ss sources) IsCurrent(id uint64, source Source) bool {
 	s := ss.nodes.state(ss.nodes.get(id))
-	sameObject := source.version != "" && s.version == source.version && s.key == source.Key
-	return sameObject && !s.Dirty && !s.Failed && !s.Unlinked
+	sameObject := source.version.exists() && s.version == source.version && s.key == source.Key
+	return sameObject && s.content == contentStored && !s.isUnlinked()
 }
 
 // Replace detaches a node from its name, so that the next lookup creates a new node. The old node keeps its content.
@@ -104,7 +104,7 @@ func (ss sources) Replace(id uint64) {
 		return
 	}
 	ss.nodes.update(n, func(s *state) {
-		if s.Attached {
+		if s.isAttached() {
 			ss.nodes.replaced.Add(s.key, *s)
 		}
 		detach(s)
@@ -114,7 +114,7 @@ func (ss sources) Replace(id uint64) {
 // inherit copies to s the attributes that the origin does not store, from the node that s replaces.
 func (t *table) inherit(s *state) {
 	old, ok := t.replaced.Peek(s.key)
-	if ok && !s.isDir() && t.cfg.sameVersion(old.version, s.version) {
+	if ok && !s.isDir() && t.cfg.sameVersion(old.version.tag(), s.version.tag()) {
 		s.Mode = old.Mode
 		s.Creator = old.Creator
 		s.ModTime = old.ModTime

@@ -18,13 +18,11 @@ type attrs struct {
 	Mode       uint32 // type and permissions
 	Writer     uint32 // the process that last opened the file for writing
 
-	Attached bool // the key resolves to this node
-	Unlinked bool // removed through this mount, so changes are not stored
-	Writing  bool // open for writing
-	Written  bool // was ever modified, so the kernel's pages may be outdated
-	Dirty    bool // has changes that are not stored
-	Failed   bool // changes were discarded; the node is permanently unusable
-	Marked   bool // a directory that is known to exist even when empty
+	_       [2]bool // for the named states; see nameFlags
+	Writing bool    // open for writing
+	Written bool    // was ever modified, so the kernel's pages may be outdated
+	_       [2]bool // for the named states; see nameFlags
+	Marked  bool    // a directory that is known to exist even when empty
 }
 
 // An extension is the part of a state that is saved at the end of its slot. Daemons that do not
@@ -39,23 +37,17 @@ type extension struct {
 	AppendAt      int64  // its offset
 	Removal       uint64 // the latest request that has found the object under its removal lease
 
-	Joinable  bool // the changes that are not stored are a creation without O_TRUNC or O_EXCL, and writes with O_APPEND
-	CaughtUp  bool // the content has changed without the kernel's knowledge; see core.catchUp
-	Exclusive bool // created with O_EXCL
-	Claimed   bool // the mount holds the lease for the file's creation
-	HasMode   bool // a program has chosen the permissions in Mode
-	Kept      bool // the key is that of a transient object; see file.keepOpen
+	_        bool    // for the named states; see nameFlags
+	CaughtUp bool    // the content has changed without the kernel's knowledge; see core.catchUp
+	_        [2]bool // for the named states; see nameFlags
+	HasMode  bool    // a program has chosen the permissions in Mode
+	_        [5]bool // for the named states; see nameFlags
 
-	Torn   bool    // the changes that are not stored include those of a killed writer
-	Killed bool    // the last authors were killed, and their changes are to be stored; implies Torn
-	_      [2]byte // unused; keeps the offsets
-
-	Losses   uint64 // of the root: the failed saves that no sync has reported
-	StoredAt int64  // when this mount last stored the file, in Unix nanoseconds
-	Awaited  uint64 // the Changes for which a sync waits, or 0
-	Deferred bool   // a close or kill has left changes to the timer, which holds one of the Lookups
-	Appended bool   // the changes that are not stored have only added to the end
-	_        byte   // unused; keeps the offsets
+	Losses   uint64  // of the root: the failed saves that no sync has reported
+	StoredAt int64   // when this mount last stored the file, in Unix nanoseconds
+	Awaited  uint64  // the Changes for which a sync waits, or 0
+	Deferred bool    // a close or kill has left changes to the timer, which holds one of the Lookups
+	_        [2]bool // for the named states; see nameFlags
 
 	Staging staging.ID // the file with the current content, if any
 	Changes uint64     // counts writes and truncations
@@ -77,54 +69,56 @@ type holderID [16]byte
 type state struct {
 	attrs
 	extension
-	key     string // without a trailing slash
-	version string // of the stored object, or "" if there is none
+	key      string // without a trailing slash
+	version  version
+	renameTo string // the new name of a directory while its Rename is unfinished
+
+	name     nameState
+	content  contentState
+	edit     editState
+	creation creationState
 
 	linkTarget string // of a symbolic link; after a restart, the next lookup restores it
 	withheld   uint32 // see [objstore.Info.Withheld]; likewise
 
 	// These fields do not survive a restart, which at worst causes a further copy.
-	fileTime      int64  // the latest [objstore.Info.FileTime] that a lookup has found
-	hasChosenTime bool   // a program has set ModTime since the last change
-	gapless       int64  // the bytes from the start that have been written since the last store or truncation
-	isComplete    bool   // the killed writers had finished; see checkpoint.IsComplete
-	lostLease     error  // the result of core.fence for a writer that has opened the file
-	childKilledAt uint64 // the Changes when a process that had only inherited the empty file was killed
-	rewrittenAt   uint64 // the Changes after the latest one that did not add to the end
-	copyKey       string // the target of the latest call of keepPrevious
-	copiedVersion string // the version that keepPrevious has copied
+	fileTime      int64   // the latest [objstore.Info.FileTime] that a lookup has found
+	hasChosenTime bool    // a program has set ModTime since the last change
+	gapless       int64   // the bytes from the start that have been written since the last store or truncation
+	isComplete    bool    // the killed writers had finished; see checkpoint.IsComplete
+	lostLease     error   // the result of core.fence for a writer that has opened the file
+	childKilledAt uint64  // the Changes when a process that had only inherited the empty file was killed
+	rewrittenAt   uint64  // the Changes after the latest one that did not add to the end
+	copyKey       string  // the target of the latest call of keepPrevious
+	copiedVersion version // the version that keepPrevious has copied
 }
 
 func (s state) isDir() bool { return s.Mode&syscall.S_IFDIR != 0 }
 
 // local reports whether this mount, and not the origin, has the current content.
-func (s state) local() bool { return s.Dirty && !s.Failed }
+func (s state) local() bool { return s.content != contentStored && !s.isLost() }
 
 // changing reports whether the file is local, or has a writer that can make it so at any time.
-func (s state) changing() bool { return (s.Writing || s.Dirty) && !s.Failed }
+func (s state) changing() bool { return (s.Writing && !s.isLost()) || s.local() }
 
-func (s state) isEmptyFile() bool { return !s.isDir() && !s.Failed && s.StoredSize == 0 }
+func (s state) isEmptyFile() bool { return !s.isDir() && !s.isLost() && s.StoredSize == 0 }
 
 // isNew reports whether the node is a file whose creation has not completed.
-func (s state) isNew() bool { return s.Dirty && !s.Written }
+func (s state) isNew() bool { return s.content == contentNew }
 
 // unsaved reports whether the node has changes that are yet to be stored.
-func (s state) unsaved() bool { return s.Dirty && !s.Failed && !s.Unlinked }
+func (s state) unsaved() bool { return s.local() && !s.isUnlinked() }
 
 // isEmptied reports whether the file has been created or truncated, and has no data yet.
 func (s state) isEmptied() bool { return s.unsaved() && s.Size == 0 }
 
 func (s state) info() objstore.Info {
-	return objstore.Info{Key: s.key, Size: s.StoredSize, ETag: s.version}
+	return objstore.Info{Key: s.key, Size: s.StoredSize, ETag: s.version.tag()}
 }
 
 func (s state) matches(e tree.Entry, cfg *Config) bool {
 	if s.isDir() {
 		return e.Kind == tree.Dir
 	}
-	return e.Kind == tree.File && !s.Failed && cfg.sameVersion(s.version, e.ETag) && s.StoredSize == e.Size
+	return e.Kind == tree.File && !s.isLost() && cfg.hasVersion(s, e.ETag) && s.StoredSize == e.Size
 }
-
-func detach(s *state) { s.Attached = false }
-
-func unlink(s *state) { s.Attached, s.Unlinked = false, true }

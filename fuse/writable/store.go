@@ -41,7 +41,7 @@ func (f file) commitWith(ctx context.Context, rule replaceRule) error {
 	err := cmp.Or(f.settle(ctx), ctx.Err())
 	s := f.current()
 	switch {
-	case s.Failed:
+	case s.isLost():
 		return errDiscarded
 	case !s.unsaved():
 		return nil
@@ -61,12 +61,12 @@ func (f file) commitWith(ctx context.Context, rule replaceRule) error {
 	if err != nil {
 		return err
 	}
-	if v.target.ETag != s.version && !s.Joinable {
+	if v.target.ETag != s.version.tag() && !s.isJoinable() {
 		f.fs.cfg.Backend.Stats().Replaced.Add(1)
 	}
 	f.setStored(info, v.target)
 	wasStreamed := s.Size > objstore.MinPartBytes && f.fs.cfg.writeBehind() == Immediate
-	if wasStreamed && s.hasChosenTime && info.FileTime != s.chosenTime() && info.ETag != joinedVersion {
+	if wasStreamed && s.hasChosenTime && info.FileTime != s.chosenTime() && info.ETag != joinedTag {
 		return f.copyWithTime(ctx) // the upload began before the time was set
 	}
 	return nil
@@ -75,7 +75,7 @@ func (f file) commitWith(ctx context.Context, rule replaceRule) error {
 // checkLeases discards the changes if the thread that is about to store them has lost a lock. A log is stored in any
 // case, because it may report that loss.
 func (f file) checkLeases(ctx context.Context, thread uint32) error {
-	if s := f.current(); !s.unsaved() || (s.Log && s.Joinable) {
+	if s := f.current(); !s.unsaved() || (s.Log && s.isJoinable()) {
 		return nil
 	}
 	err := f.fs.fence(ctx, thread, f.node)
@@ -131,7 +131,7 @@ func (f file) setStored(info, replaced objstore.Info) {
 
 // adopt makes info the version that the next store replaces.
 func (s *state) adopt(info objstore.Info) {
-	s.version = info.ETag
+	s.version = versionOf(info.ETag)
 	s.StoredSize = info.Size
 	s.Attempt = attempt{}
 	s.Doubt = doubt{}

@@ -1,6 +1,7 @@
 package writable
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -20,10 +21,41 @@ import (
 // the write of a slot.
 const slotBytes = 2048
 
-// A record is the saved form of a state. The key and the version follow it.
+// A record is the saved form of a state. The key follows it, and then the version or state.renameTo.
 type record struct {
 	Attrs                  attrs
 	KeyBytes, VersionBytes uint16
+}
+
+// The named states are saved as flags of one byte, at these offsets in a slot.
+const (
+	attachedFlag, unlinkedFlag, keptFlag        = 48, 49, slotBytes - 127
+	dirtyFlag, tornFlag, killedFlag, failedFlag = 52, slotBytes - 126, slotBytes - 125, 53
+	appendedFlag, joinableFlag                  = slotBytes - 97, slotBytes - 132
+	exclusiveFlag, claimedFlag                  = slotBytes - 130, slotBytes - 129
+)
+
+// These tables list the flags that each state sets.
+var (
+	nameFlags = [][]int{
+		nameAttached: {attachedFlag}, nameUnlinked: {unlinkedFlag}, nameKept: {unlinkedFlag, keptFlag},
+	}
+	contentFlags = [][]int{
+		contentNew: {dirtyFlag}, contentChanged: {dirtyFlag}, contentTorn: {dirtyFlag, tornFlag},
+		contentKilled: {dirtyFlag, tornFlag, killedFlag}, contentLost: {failedFlag},
+	}
+	editFlags     = [][]int{editExtended: {appendedFlag}, editJoinable: {appendedFlag, joinableFlag}}
+	creationFlags = [][]int{creationExclusive: {exclusiveFlag}, creationClaimed: {exclusiveFlag, claimedFlag}}
+)
+
+// decodeFlags returns the last state in a table all of whose flags are set in a slot.
+func decodeFlags(buf []byte, table [][]int) (last int) {
+	for i, flags := range table {
+		if !slices.ContainsFunc(flags, func(offset int) bool { return buf[offset] == 0 }) {
+			last = i
+		}
+	}
+	return last
 }
 
 func loadTable(cfg *Config) (*table, error) {
@@ -82,25 +114,43 @@ func decodeSlot(buf []byte) (state, error) {
 		return state{}, errors.New("node table is corrupt")
 	}
 	text := buf[size:]
-	s := state{attrs: r.Attrs, key: string(text[:r.KeyBytes]), version: string(text[r.KeyBytes:][:r.VersionBytes])}
+	s := state{attrs: r.Attrs, key: string(text[:r.KeyBytes])}
+	rest := string(text[r.KeyBytes:][:r.VersionBytes])
+	if s.isDir() {
+		s.renameTo = rest
+	} else {
+		s.version = versionOf(rest)
+	}
+	s.name = nameState(decodeFlags(buf, nameFlags))
+	s.content = contentState(decodeFlags(buf, contentFlags))
+	s.edit = editState(decodeFlags(buf, editFlags))
+	s.creation = creationState(decodeFlags(buf, creationFlags))
+	if s.content == contentChanged && !s.Written {
+		s.content = contentNew
+	}
 	_, err = binary.Decode(buf[extensionOffset:], binary.NativeEndian, &s.extension)
 	return s, err
 }
 
 func (t *table) save(slot int64, s state) error {
-	if len(s.key) > maxKeyBytes || len(s.version) > chunk.MaxETagBytes {
+	rest := cmp.Or(s.renameTo, s.version.tag())
+	if len(s.key) > maxKeyBytes || len(rest) > chunk.MaxETagBytes {
 		return syscall.ENAMETOOLONG
 	}
 	buf := make([]byte, slotBytes)
-	size, err := binary.Encode(buf, binary.NativeEndian, record{s.attrs, uint16(len(s.key)), uint16(len(s.version))})
-	if err == nil {
-		copy(buf[size:], s.key+s.version)
-		_, err = binary.Encode(buf[extensionOffset:], binary.NativeEndian, s.extension)
+	size, _ := binary.Encode(buf, binary.NativeEndian, record{s.attrs, uint16(len(s.key)), uint16(len(rest))}) // it fits
+	copy(buf[size:], s.key+rest)
+	_, _ = binary.Encode(buf[extensionOffset:], binary.NativeEndian, s.extension) // likewise
+	flags := slices.Concat(nameFlags[s.name], contentFlags[s.content], editFlags[s.edit], creationFlags[s.creation])
+	for _, offset := range flags {
+		buf[offset] = 1
 	}
-	if err == nil {
-		file, _ := t.cfg.State.Spill()
-		_, err = file.WriteAt(buf, slot)
-	}
+	return t.writeSlot(slot, buf)
+}
+
+func (t *table) writeSlot(slot int64, buf []byte) error {
+	file, _ := t.cfg.State.Spill()
+	_, err := file.WriteAt(buf, slot)
 	return err
 }
 
@@ -133,13 +183,9 @@ func decodeWriter(buf []byte, slot int64) *writer {
 }
 
 func (t *table) saveWriter(w *writer) error {
-	buf, err := binary.Append(make([]byte, writerOffset, slotBytes), binary.NativeEndian, w.writerState)
-	if err != nil {
-		return err
-	}
-	file, _ := t.cfg.State.Spill()
-	_, err = file.WriteAt(buf[:slotBytes], w.slot)
-	return err
+	buf := make([]byte, slotBytes)
+	_, _ = binary.Encode(buf[writerOffset:], binary.NativeEndian, w.writerState) // a slot is large enough
+	return t.writeSlot(w.slot, buf)
 }
 
 // insertWriter adds w to n and saves it in a new slot.
@@ -228,9 +274,7 @@ func (t *table) saveExtra(e extra, key string) (slot int64, err error) {
 	buf := make([]byte, slotBytes)
 	size, _ := binary.Encode(buf[extraOffset:], binary.NativeEndian, e) // a slot is large enough
 	copy(buf[extraOffset+size:], key)
-	file, _ := t.cfg.State.Spill()
-	_, err = file.WriteAt(buf, slot)
-	return slot, err
+	return slot, t.writeSlot(slot, buf)
 }
 
 func (t *table) freeExtra(slot int64) {

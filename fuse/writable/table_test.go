@@ -31,7 +31,7 @@ func TestStatesAreSavedInOrder(t *testing.T) {
 		}
 		nodes.update(n, func(s *state) {
 			s.Lookups = 0
-			s.Attached = false
+			detach(s)
 		})
 		id := n.state.ID
 		n.saving.Lock()

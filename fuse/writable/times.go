@@ -36,12 +36,12 @@ func (f *FS) SetAttr(cancel <-chan struct{}, in *gofuse.SetAttrIn, out *gofuse.A
 // chooseTime stores the file's time, unless a store of its changes will do that. It requires core.paths.
 func (f file) chooseTime(ctx context.Context) error {
 	before := f.current()
-	if before.isDir() || before.isLink() || before.Failed || before.Unlinked {
+	if before.isDir() || before.isLink() || before.isLost() || before.isUnlinked() {
 		return nil
 	}
 	f.update(func(s *state) { s.hasChosenTime = true })
 	switch {
-	case before.Dirty || before.version == joinedVersion:
+	case before.local() || before.version.kind == versionJoined:
 		return nil
 	case before.Size > maxResentBytes && f.fs.cfg.writeBehind() == Immediate:
 		return f.copyWithTime(ctx)
@@ -50,14 +50,13 @@ func (f file) chooseTime(ctx context.Context) error {
 		return err
 	}
 	f.update(func(s *state) {
-		s.Appended = true
-		s.Joinable = true // another mount's version has its own time
+		s.edit = editJoinable // another mount's version has its own time
 		s.ModTime = before.ModTime
 		s.hasChosenTime = true
 	})
 	err := f.commit(ctx)
 	if err != nil && f.current().unsaved() && !f.fs.stopped() {
-		f.update(func(s *state) { s.Dirty = false }) // the origin has this content either way
+		f.update(func(s *state) { s.become(contentStored) }) // the origin has this content either way
 	}
 	return cmp.Or(err, f.conclude(nil))
 }
@@ -75,7 +74,7 @@ func (f file) copyWithTime(ctx context.Context) error {
 	}
 	defer f.fs.announce(s.key)
 	info, err := dater.SetFileTime(ctx, s.info(), s.chosenTime())
-	if err != nil || info.ETag == s.version {
+	if err != nil || info.ETag == s.version.tag() {
 		return err
 	}
 	f.fs.cfg.Backend.Moved(f.fs.ctx, objstore.Moved{From: s.info(), To: info})

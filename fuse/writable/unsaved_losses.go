@@ -67,7 +67,7 @@ func (c *core) root() *node { return c.nodes.get(gofuse.FUSE_ROOT_ID) }
 func (f file) recordLoss(cause error) {
 	s := f.current()
 	c := f.fs
-	if s.Attached {
+	if s.isAttached() {
 		c.nodes.lost.Add(s.key, s.Writer)
 	}
 	wasKilled := errors.Is(cause, errKilled) || errors.Is(cause, errMountEnded)
@@ -77,7 +77,7 @@ func (f file) recordLoss(cause error) {
 	c.cfg.Backend.Stats().Discarded.Add(1)
 	c.cfg.Logger.Warn("discarded the changes to a file", "key", s.key, "cause", cause)
 	isLockFile := s.Size == 0 && f.storeErr == nil
-	if s.Unlinked || (wasKilled && (isLockFile || s.isPart())) { // a temporary file or a lock file
+	if s.isUnlinked() || (wasKilled && (isLockFile || s.isPart())) { // a temporary file or a lock file
 		return
 	}
 	if errors.Is(cause, errNoCopy) { // the origin is likely to refuse the rescue too

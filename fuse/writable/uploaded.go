@@ -32,7 +32,7 @@ func (c *core) followUpload(ctx context.Context, known state, e entry) error {
 	if err == nil && n != nil && slices.ContainsFunc(objects, isEntry) {
 		c.nodes.update(n, func(s *state) {
 			if s.version == known.version {
-				s.version = e.ETag
+				s.version = versionOf(e.ETag)
 			}
 		})
 	}
@@ -61,7 +61,7 @@ func (c *core) followUploads(ctx context.Context, nodes []*node) error {
 
 // isWorthFollowing reports whether s is a stored file that has writers, or is small and may be open.
 func (c *core) isWorthFollowing(s state) bool {
-	if c.cfg.writeBehind() == Immediate || s.isDir() || s.Failed || s.version == "" {
+	if c.cfg.writeBehind() == Immediate || s.isDir() || s.isLost() || !s.version.exists() {
 		return false
 	}
 	n := c.nodes.get(s.ID)

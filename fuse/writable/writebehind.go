@@ -104,6 +104,9 @@ func (c *Config) sameVersion(a, b string) bool {
 	return c.sameTag(a, b) || c.sameTag(d.Resolve(a), b) || c.sameTag(d.Resolve(b), a)
 }
 
+// hasVersion reports whether a tag names the version of a file; see sameVersion.
+func (c *Config) hasVersion(s state, tag string) bool { return c.sameVersion(s.version.tag(), tag) }
+
 // sameTag compares two tags without their change times; see [objstore.Traits.ChangeTimes].
 func (c *Config) sameTag(a, b string) bool {
 	return a == b || (chunk.WithoutTime(a) == chunk.WithoutTime(b) && c.Bucket.Traits().ChangeTimes)
@@ -112,10 +115,10 @@ func (c *Config) sameTag(a, b string) bool {
 // isRestamped reports whether e, which may be nil, differs from a file without writers only in its change time. The
 // content may then be new.
 func (c *Config) isRestamped(s state, e *entry) bool {
-	if e == nil || e.ETag == s.version || s.changing() {
+	if e == nil || e.ETag == s.version.tag() || s.changing() {
 		return false
 	}
-	known := c.writeBehind().Resolve(s.version)
+	known := c.writeBehind().Resolve(s.version.tag())
 	return known != e.ETag && c.sameTag(known, e.ETag)
 }
 
@@ -165,7 +168,7 @@ func (f file) openReader(ctx context.Context, failed []objstore.Info) (Reader, o
 		return reader, source, nil
 	}
 	info := f.current().info()
-	if info.ETag == joinedVersion {
+	if info.ETag == joinedTag {
 		return nil, source, objstore.ErrChanged
 	}
 	sources, err := f.fs.cfg.writeBehind().Locate(ctx, info)

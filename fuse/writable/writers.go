@@ -151,7 +151,7 @@ func (f file) setStake(w *writer, s stake) {
 // flush handles the close of one descriptor by a thread of the process id. It returns a closing for each writer whose
 // last close this may be. If the error is errUnknownFate, nothing has changed. It requires core.paths.
 func (f file) flush(ctx context.Context, handle uint64, id, thread uint32) (closings []closing, err error) {
-	if f.current().Failed {
+	if f.current().isLost() {
 		return nil, errDiscarded
 	}
 	own := f.writersWhere(func(w *writer) bool { return w.Process == id })
@@ -220,7 +220,7 @@ const (
 // openerRemains says that w has inherited its handle from a process that has not closed it.
 func (f file) chooseCloseAction(s state, w *writer, openerRemains bool) (closeAction, error) {
 	switch {
-	case s.Failed:
+	case s.isLost():
 		return storeNothing, errDiscarded
 	case openerRemains: // it decides whether the file is complete
 		return leaveToOpener, nil
@@ -292,18 +292,20 @@ func (f file) conclude(cause error) error {
 		s.Writing = false
 		s.Log = s.Log && isDeferred
 		s.Redirected = false
-		if !s.Dirty {
+		if !s.local() {
 			s.lostLease = nil
 		}
 		// Any other remaining changes are those of killed writers. The name reverts to the stored object,
 		// but a child that has inherited a descriptor can still complete the file.
-		s.Attached = s.Attached && (isDeferred || !s.unsaved())
+		if !isDeferred && s.unsaved() {
+			detach(s)
+		}
 	})
 	s := f.current()
-	if !s.Attached {
+	if !s.isAttached() {
 		f.fs.endClaim(f.node, 0)
 	}
-	if !s.Dirty && !s.Unlinked && s.version != joinedVersion { // otherwise its readers need the staging file
+	if !s.local() && !s.isUnlinked() && s.version.kind != versionJoined { // otherwise its readers need the staging file
 		f.closeStaged()
 	}
 	return cause

@@ -10,10 +10,10 @@ import (
 func TestChooseCloseAction(t *testing.T) { synctest.Test(t, testChooseCloseAction) }
 
 func testChooseCloseAction(t *testing.T) {
-	dirty := state{attrs: attrs{Dirty: true}}
+	dirty := state{content: contentChanged}
 	log := func(key string, age time.Duration, deferred bool) state {
-		e := extension{Log: true, Appended: true, Deferred: deferred, StoredAt: time.Now().Add(-age).UnixNano()}
-		return state{attrs: dirty.attrs, extension: e, key: key}
+		e := extension{Log: true, Deferred: deferred, StoredAt: time.Now().Add(-age).UnixNano()}
+		return state{extension: e, key: key, content: contentChanged, edit: editExtended}
 	}
 	for name, c := range map[string]struct {
 		s                     state
@@ -25,7 +25,7 @@ func testChooseCloseAction(t *testing.T) {
 	}{
 		"author":                {s: dirty, w: writerState{Stake: author}, want: storeNow},
 		"no stake":              {s: dirty},
-		"discarded":             {s: state{attrs: attrs{Failed: true}}, err: errDiscarded},
+		"discarded":             {s: state{content: contentLost}, err: errDiscarded},
 		"heir":                  {s: dirty, openerRemains: true, want: leaveToOpener},
 		"failed fsync":          {s: dirty, w: writerState{SyncFailed: true}, err: errSyncFailed},
 		"failed fsync, stored":  {w: writerState{SyncFailed: true}},
