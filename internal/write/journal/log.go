@@ -345,7 +345,7 @@ func (l *Log) withdraw(u *update) bool {
 	defer l.mu.Unlock()
 	i := slices.Index(l.queue, u)
 	if i >= 0 {
-		l.queue = slices.Delete(l.queue, i, i+1, objstore.AnyObject)
+		l.queue = slices.Delete(l.queue, i, i+1)
 	}
 	return i >= 0
 }
