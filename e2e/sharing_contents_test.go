@@ -5,10 +5,12 @@ import (
 	"net/http"
 	"os"
 	"sync"
+	"testing"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/origin"
 )
 
@@ -24,7 +26,8 @@ func testSetTimesAcrossNodes(w writeTest) {
 	}
 	w.ok(w.shell(fmt.Sprintf(`set -e; cp -rp %[1]s cp; rsync -rt %[1]s/ rsync; cp -r %[1]s later
 ls -l %[2]slater; touch -c -r %[1]s/0 later/*`, source, w.b)))
-	w.sync()
+	_, err := w.c.Nodes[0].Command("sync", w.a)
+	w.ok(err)
 	for _, dir := range []string{"cp/", "rsync/", "later/"} {
 		for _, size := range sizes {
 			name := fmt.Sprint(dir, size)
@@ -37,6 +40,55 @@ ls -l %[2]slater; touch -c -r %[1]s/0 later/*`, source, w.b)))
 			}
 			w.wantMounted(name, randomText(size))
 		}
+	}
+}
+
+func TestSetTimesInDirectoryOrigin(t *testing.T) {
+	shared := t.TempDir()
+	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--origin-dir", shared}})
+	for name, flags := range map[string][]string{"bucket": {"--writable"}, "peer": {"--writable", peerDurability}} {
+		t.Run(name, func(t *testing.T) {
+			mounts := mount(t, c, "file://"+shared+"/"+name, flags...)
+			testSetTimesAcrossNodes(writeTest{T: t, c: c, a: mounts[c.Nodes[0]] + "/", b: mounts[c.Nodes[1]] + "/"})
+		})
+	}
+}
+
+// TensorBoard reopens its file for each record. A reader gets all records, and their number does not set that of stores.
+func testReaderRecallsAppends(w writeTest) {
+	const steps = 40
+	trial, reader := w.console(w.a), w.console(w.b)
+	w.c.Origin.Reset()
+	for round := 1; round <= 3; round++ {
+		trial.do(fmt.Sprintf(`for _ in range(%d): f = open("1.tfevents.2", "ab"); f.write(b"\0"); f.close()`, steps))
+		reader.do(fmt.Sprintf(`assert len(open("1.tfevents.2", "rb").read()) == %d`, round*steps))
+	}
+	isStore := func(r origin.Request) bool { return r.Method == http.MethodPut && r.Key == w.prefix+"1.tfevents.2" }
+	if stores := w.c.Origin.Requests().Where(isStore); len(stores) > steps/4 {
+		w.Errorf("the file was stored %d times", len(stores))
+	}
+}
+
+// The parent still has the file open. A checkpoint waits for its close.
+func testChildsCloseStores(w writeTest) {
+	w.save(w.a+"model.pt", "old")
+	parent := w.console(w.a)
+	parent.do(`files = [open(name, "wb", 0) for name in ("results", "model.pt")]`)
+	parent.do(`if os.fork() == 0: [(f.write(b"child"), f.close()) for f in files]; os._exit(0)`)
+	parent.do(`os.wait()`)
+	w.console(w.b).do(`assert open("results").read() == "child" and open("model.pt").read() == "old"`)
+}
+
+// Passthrough would keep the reader at the end of the cached version.
+func testFollowerOfCachedFile(w writeTest) {
+	for _, name := range []string{"trace.bin", "1.tfevents.2"} {
+		w.put(name, string(make([]byte, 1<<20)))
+		follower := w.console(w.a)
+		follower.do(fmt.Sprintf(`import time; name = %q`, name))
+		follower.do(`for _ in range(5): open(name, "rb").read(); time.sleep(0.1)`) // until the disk has it
+		follower.do(`f = open(name, "rb", 0); f.read()`)
+		w.ok(w.shell("printf more >>" + name))
+		follower.do(`assert f.read(9) == b"more"`)
 	}
 }
 

@@ -37,6 +37,7 @@ func TestSharedWrites(t *testing.T) {
 		"backups": testBackupsStayInTheirDirectory, "abandoned": testAbandonedArrivalInRenamedDirectory,
 		"moved-lock": testLockInRenamedDirectory, "backup-of-rename": testBackupOfRename,
 		"locked-place": testLockedFileKeepsItsPlace, "set-times": testSetTimesAcrossNodes,
+		"recall": testReaderRecallsAppends, "child": testChildsCloseStores,
 	} {
 		t.Run(name, func(t *testing.T) { test(newWriteTest(t, c)) })
 		t.Run(name+"-peer", func(t *testing.T) { test(newWriteTest(t, c, peerDurability)) })
@@ -46,6 +47,7 @@ func TestSharedWrites(t *testing.T) {
 	t.Run("debugger", func(t *testing.T) { testDebuggerStopsLockWait(newWriteTest(t, c)) })
 	t.Run("complete", func(t *testing.T) { testKilledWriterHadFinished(newWriteTest(t, c)) })
 	t.Run("follower", func(t *testing.T) { testFollowerLearnsOfGrowth(newWriteTest(t, c)) })
+	t.Run("local-follower", func(t *testing.T) { testFollowerOfCachedFile(newWriteTest(t, c)) })
 	t.Run("save-in-rename", func(t *testing.T) { testSaveDuringRename(newWriteTest(t, c)) })
 	t.Run("rate-limit", func(t *testing.T) { testRateLimitedSaves(newWriteTest(t, c)) })
 	t.Run("exit", func(t *testing.T) { testExitWaitsForStore(newWriteTest(t, c)) })

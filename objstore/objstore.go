@@ -45,8 +45,8 @@ type Info struct {
 	Size    int64  // in bytes
 	ETag    string // version tag, see [chunk.Version]; if a listing leaves it empty, use Head
 	ModTime time.Time
-	// FileTime, if not 0, is the modification time that a renamed file had, in Unix nanoseconds. ModTime then shows
-	// when the file got this key. A listing omits it.
+	// FileTime, if not 0, is the modification time that a program has set or that a renamed file had, in Unix
+	// nanoseconds. ModTime then shows when the file got this key. A listing omits it.
 	FileTime int64
 	// WriteID, if not 0, tells this object from other writes of the same content. A listing omits it.
 	WriteID uint64

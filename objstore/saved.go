@@ -15,8 +15,11 @@ type Saved struct {
 	// Chosen holds the owner, group and exact mode of a new file, as far as they are set. Its lists are empty. A file
 	// that replaces another keeps the permissions of that one instead.
 	Chosen PermissionChange
-	// FileTime is the [Info.FileTime] of a file that has been renamed before its upload, or 0.
+	// FileTime is the [Info.FileTime] of a file whose time a program has set, or that has been renamed before its
+	// upload. Otherwise it is 0.
 	FileTime int64
+	// KeepsKey marks an edited copy of the version that it replaces, whose KMS key it must get; see [KeepingKey].
+	KeepsKey bool
 }
 
 // Withheld returns the permissions that mode denies to the group or to others, if it does not let them read.

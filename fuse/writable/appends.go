@@ -88,8 +88,8 @@ func (o objectWriter) join(ctx context.Context, v *save) (objstore.Info, error) 
 		return objstore.Info{}, err
 	}
 	joined.IsLog = v.content.IsLog
-	joined.KeepsKey = true
 	joined.Saved = v.content.Saved
+	joined.Saved.KeepsKey = true
 	_, err = o.attemptAppend(ctx, v, joined)
 	return result, err
 }

@@ -2,15 +2,16 @@ package writable
 
 import (
 	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
 	"strconv"
 	"strings"
+	"time"
 
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/shardwell/shardwell/fuse/tree"
-	"github.com/shardwell/shardwell/fuse/writable/staging"
 )
 
 // attributes serves the requests that read or set attributes.
@@ -63,20 +64,17 @@ func (a attributes) SetXAttr(_ <-chan struct{}, in *gofuse.SetXAttrIn, attr stri
 	return a.cfg.Status(a.cfg.writeBehind().Discard(a.ctx), "discard", a.cfg.Prefix)
 }
 
-// SetAttr changes the size, permissions or modification time of a node. Permissions and chosen times last only as long
-// as the node, although a directory origin applies the permissions to its own file. A change of owner succeeds but has
-// no effect, because tar and cp treat an error as a failed copy when they run as root. For real owners, see
-// [FS.ChangePermissions].
+// SetAttr changes the size, permissions or modification time of a node. Permissions last only as long as the node,
+// although a directory origin applies them to its own file. A change of owner succeeds but has no effect, because tar
+// and cp treat an error as a failed copy when they run as root. For real owners, see [FS.ChangePermissions].
 func (a attributes) SetAttr(_ <-chan struct{}, in *gofuse.SetAttrIn, out *gofuse.AttrOut) gofuse.Status {
 	defer a.lockNode(in.NodeId)()
+	ctx, cancel := a.cfg.WithCaller(a.ctx, &in.InHeader)
+	defer cancel()
 	return a.withFile(&in.InHeader, in.NodeId, "setattr", func(file file) error {
-		if _, ok := in.GetSize(); ok {
-			if err := file.resize(in); err != nil {
-				return err
-			}
-		}
-		if in.Valid&(gofuse.FATTR_MTIME_NOW|gofuse.FATTR_SIZE) == gofuse.FATTR_MTIME_NOW {
-			if err := file.touch(&in.InHeader); err != nil {
+		_, resizes := in.GetSize()
+		if resizes {
+			if err := file.resize(ctx, in); err != nil {
 				return err
 			}
 		}
@@ -84,49 +82,59 @@ func (a attributes) SetAttr(_ <-chan struct{}, in *gofuse.SetAttrIn, out *gofuse
 			if err := a.storeMode(a.ctx, file.current(), mode); err != nil {
 				return err
 			}
+			file.update(func(s *state) { s.setMode(mode) })
 		}
-		file.update(func(s *state) {
-			if mode, ok := in.GetMode(); ok {
-				s.setMode(mode)
+		t, setsTime := in.GetMTime()
+		if setsTime {
+			file.update(func(s *state) { s.ModTime = t.UnixNano() })
+		}
+		if setsTime && !resizes {
+			if err := file.storeTime(ctx, in.Valid&gofuse.FATTR_MTIME_NOW == 0); err != nil {
+				return err
 			}
-			if t, ok := in.GetMTime(); ok {
-				s.ModTime = t.UnixNano()
-			}
-		})
+		}
 		a.setAttr(file.current(), &out.Attr)
 		return nil
 	})
 }
 
-// touch renews the time of a small file at the origin by storing it again. It requires core.paths.
-func (f file) touch(h *gofuse.InHeader) error {
-	s := f.current()
-	if s.isDir() || s.isLink() || s.content != contentStored || s.isUnlinked() || s.Size > maxResentBytes {
-		return nil
+// pollValidity is how long a program can poll an open file without learning that another mount has added to it.
+const pollValidity = 5 * time.Second
+
+// isPollDue reports whether a GETATTR of n must ask the origin. Only fstat comes without a lookup just before.
+func (a attributes) isPollDue(n *node) bool {
+	s := a.nodes.state(n)
+	if !s.version.isObject() || s.changing() || s.isUnlinked() || a.nodes.age(n) <= pollValidity {
+		return false
 	}
-	ctx, cancel := f.fs.cfg.WithCaller(f.fs.ctx, h)
-	defer cancel()
-	f.update(func(s *state) { s.edit = editJoinable }) // another mount's version is newer anyway
-	if err := f.modify(s.Size, func(*staging.File) error { return nil }); err != nil {
-		return err
-	}
-	err := f.commit(ctx)
-	if err != nil && f.current().unsaved() && !f.fs.stopped() {
-		f.update(func(s *state) { s.become(contentStored) }) // the origin has this content either way
-	}
-	return cmp.Or(err, f.conclude(nil))
+	return time.Since(time.Unix(0, n.polledAt.Load())).Abs() > pollValidity && a.mayBeLog(s.key)
 }
 
-// TryGetAttr calls GetAttr, which never blocks.
+// TryGetAttr calls GetAttr unless that would block.
 func (a attributes) TryGetAttr(in *gofuse.GetAttrIn, out *gofuse.AttrOut) (gofuse.Status, bool) {
-	return a.GetAttr(nil, in, out), true
+	n := a.nodes.get(in.NodeId)
+	if n == nil || a.isPollDue(n) {
+		return gofuse.OK, false
+	}
+	a.setAttr(a.nodes.state(n), &out.Attr)
+	return gofuse.OK, true
 }
 
-// GetAttr returns the attributes of a node.
+// GetAttr returns the attributes of a node. It fails for an open file that has grown elsewhere, because a program such
+// as tail -f would wait at the old end for ever.
 func (a attributes) GetAttr(_ <-chan struct{}, in *gofuse.GetAttrIn, out *gofuse.AttrOut) gofuse.Status {
 	n := a.nodes.get(in.NodeId)
 	if n == nil {
 		return stale
+	}
+	if a.isPollDue(n) {
+		ctx, done := context.WithTimeout(a.cfg.Context(&in.InHeader), time.Second) // cached data outlasts an outage
+		defer done()
+		found, err := a.objects.findObject(ctx, a.nodes.state(n).key)
+		if err == nil && found.Size > a.nodes.state(n).Size {
+			return stale
+		}
+		n.polledAt.Store(time.Now().UnixNano())
 	}
 	a.setAttr(a.nodes.state(n), &out.Attr)
 	return gofuse.OK

@@ -39,8 +39,8 @@ func (c *core) claim(ctx context.Context, key string) (creationState, error) {
 	var rival lease.Conflict
 	var rivalSince time.Time
 	for attempts := 0; ; attempts++ {
-		err := c.leases.With(ctx, leaseKey, func(l *lease.Lease) error { return l.Hold(ctx, whole) })
-		conflict, isTaken := errors.AsType[*lease.Conflict](err)
+		err := c.hold(ctx, leaseKey, lease.Whole)
+		conflict, hasRival := errors.AsType[*lease.Conflict](err)
 		switch {
 		case isLeaseRefused(err):
 			return creationExclusive, nil
@@ -52,7 +52,7 @@ func (c *core) claim(ctx context.Context, key string) (creationState, error) {
 				c.releaseLease(leaseKey, 0)
 			}
 			return creationClaimed, err
-		case !isTaken:
+		case !hasRival:
 			return creationPlain, err
 		}
 		looked.at = time.Now()
@@ -98,10 +98,8 @@ func (c *core) noteLookup(ctx context.Context, key string, e *entry, began time.
 		return nil
 	}
 	if earlier, _ := c.misses.Peek(key); earlier.isContested {
-		err := c.leases.With(ctx, objstore.TransientKey(key, forCreation), func(l *lease.Lease) error {
-			return l.Check(ctx, lease.Whole)
-		})
-		if _, isTaken := errors.AsType[*lease.Conflict](err); isTaken {
+		err := c.checkLease(ctx, objstore.TransientKey(key, forCreation), lease.Whole)
+		if isTaken(err) {
 			e.Entry = tree.Entry{Kind: tree.File, ETag: claimedTag, ModTime: began}
 			return nil
 		}

@@ -71,7 +71,7 @@ func (c *core) prepareRemoval(thread uint32, key string, isFile bool) {
 	c.background.Go(func() {
 		ctx, cancel := context.WithTimeout(c.ctx, maxRemoveAhead)
 		defer cancel()
-		err := c.leases.With(ctx, leaseKey, func(l *lease.Lease) error { return l.Hold(ctx, whole) })
+		err := c.hold(ctx, leaseKey, lease.Whole)
 		if err == nil && isFile {
 			if found, err := c.objects.findObject(ctx, key); err == nil {
 				early.found = found.Info

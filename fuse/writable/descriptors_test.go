@@ -84,3 +84,12 @@ os.open("f", os.O_WRONLY)
 os.unlink(names[1])
 assert os.listdir() == [] and not os.path.exists("f")`, fmt.Sprint(*seed), other.session.Dir()).Run())
 }
+
+// Each command of a redirected loop would otherwise upload the whole file.
+func TestRedirectedCommandsShareOneStore(t *testing.T) {
+	m := newMount(t)
+	m.ok(m.python(`os.system("for i in 1 2 3 4 5; do head -c 1 /dev/zero; done >out")`).Run())
+	if n := m.stores.Load(); n != 1 {
+		t.Errorf("%d stores, want 1", n)
+	}
+}

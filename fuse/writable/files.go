@@ -168,9 +168,12 @@ func (f files) Open(_ <-chan struct{}, in *gofuse.OpenIn, out *gofuse.OpenOut) g
 		return f.withFile(&in.InHeader, in.NodeId, "open",
 			func(file file) error { return file.openWrite(&in.InHeader, in.Flags, truncate, out) })
 	}
+	if err := f.recall(f.cfg.Context(&in.InHeader), n); err != nil {
+		return f.cfg.Status(err, "open", s.key)
+	}
 	out.Fh = f.cfg.State.NextHandle() << 1
 	out.OpenFlags = gofuse.FOPEN_NOFLUSH
-	if !s.Written && !s.CaughtUp {
+	if s := f.nodes.state(n); !s.Written && !s.CaughtUp {
 		out.OpenFlags |= gofuse.FOPEN_KEEP_CACHE
 	}
 	n.content.RLock()
@@ -401,12 +404,10 @@ func (f files) Release(_ <-chan struct{}, in *gofuse.ReleaseIn) {
 }
 
 // resize implements truncate and ftruncate. It requires core.paths.
-func (f file) resize(in *gofuse.SetAttrIn) error {
+func (f file) resize(ctx context.Context, in *gofuse.SetAttrIn) error {
 	if f.current().isLost() {
 		return errDiscarded
 	}
-	ctx, cancel := f.fs.cfg.WithCaller(f.fs.ctx, &in.InHeader)
-	defer cancel()
 	if s := f.current(); in.Size == 0 && s.Log && s.awaitsTimer() { // as in Open
 		if err := f.commit(ctx); err != nil {
 			return err

@@ -120,6 +120,21 @@ func isLeaseRefused(err error) bool {
 		errors.Is(err, objstore.ErrNotExist)
 }
 
+// hold makes r the mount's only range in the lease with the given key.
+func (c *core) hold(ctx context.Context, key string, r lease.Range) error {
+	return c.leases.With(ctx, key, func(l *lease.Lease) error { return l.Hold(ctx, []lease.Range{r}) })
+}
+
+// checkLease returns a [*lease.Conflict] if another mount's hold is in the way of r.
+func (c *core) checkLease(ctx context.Context, key string, r lease.Range) error {
+	return c.leases.With(ctx, key, func(l *lease.Lease) error { return l.Check(ctx, r) })
+}
+
+func isTaken(err error) bool {
+	_, ok := errors.AsType[*lease.Conflict](err)
+	return ok
+}
+
 // releaseLease gives up a lease in the background.
 func (c *core) releaseLease(key string, delay time.Duration) {
 	_ = c.leases.With(c.ctx, key, func(l *lease.Lease) error { // otherwise the next process does it

@@ -98,7 +98,7 @@ func (l locker) lock(h *gofuse.InHeader, n *node, want lock, waits bool) error {
 			l.dropPages(n)
 		}
 		local, isLocal := errors.AsType[blocked](err)
-		_, isRemote := errors.AsType[*lease.Conflict](err)
+		isRemote := isTaken(err)
 		if !isLocal && !isRemote {
 			return err
 		}
@@ -268,8 +268,7 @@ func (l locker) GetLk(_ <-chan struct{}, in *gofuse.LkIn, out *gofuse.LkOut) gof
 	if isPrivate(name) {
 		return gofuse.OK
 	}
-	ctx := l.cfg.Context(&in.InHeader)
-	err := l.leases.With(ctx, name, func(shared *lease.Lease) error { return shared.Check(ctx, want.Range) })
+	err := l.checkLease(l.cfg.Context(&in.InHeader), name, want.Range)
 	if conflict, ok := errors.AsType[*lease.Conflict](err); ok {
 		return report(conflict.Range, 0)
 	}

@@ -33,14 +33,16 @@ func (f file) detectLog(w *writer, in *gofuse.WriteIn, data []byte) {
 	isLog := in.Flags&syscall.O_APPEND != 0
 	isFirst := w.Stake != author || s.Size == 0
 	if !isLog && isFirst && bytes.IndexByte(data, 0) < 0 {
-		isLog = s.Redirected || f.isStandardStream(in.Pid)
+		isLog = s.Redirected || f.isOnlyStream(in.Pid)
 	}
 	if isLog && f.fs.mayBeLog(s.key) {
 		f.update(func(s *state) { s.Log = true })
 	}
 }
 
-func (f file) isStandardStream(thread uint32) bool {
+func isStandardStream(fd int) bool { return fd == syscall.Stdout || fd == syscall.Stderr }
+
+func (f file) isOnlyStream(thread uint32) bool {
 	held, _ := f.descriptors(thread) // an error gives none
 	return onlyStandardStreams(held)
 }
@@ -48,7 +50,7 @@ func (f file) isStandardStream(thread uint32) bool {
 // onlyStandardStreams reports whether a process holds a file as nothing but its standard output or
 // error. A shell also uses those for a moment when it writes to another descriptor.
 func onlyStandardStreams(descriptors []int) bool {
-	isOther := func(fd int) bool { return fd != syscall.Stdout && fd != syscall.Stderr }
+	isOther := func(fd int) bool { return !isStandardStream(fd) }
 	return len(descriptors) > 0 && !slices.ContainsFunc(descriptors, isOther)
 }
 

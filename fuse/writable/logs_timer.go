@@ -145,7 +145,7 @@ func (l logUploader) beginUpload(n *node, u urgency) (*staging.File, state, erro
 		return nil, s, err
 	}
 	content.IsLog = s.Log
-	content.KeepsKey = n.staged.KeepsKey
+	content.Saved = n.staged.Saved
 	n.upload.Lock()
 	return content, s, nil
 }

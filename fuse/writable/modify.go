@@ -81,7 +81,7 @@ func (f file) stage(keep int64) (staging.ID, error) {
 		staged.Close()
 		return 0, err
 	}
-	staged.KeepsKey = keep > 0 && s.version.exists()
+	staged.Saved.KeepsKey = keep > 0 && s.version.exists()
 	f.staged = staged
 	return id, nil
 }

@@ -194,7 +194,7 @@ func (m *mount) Origin() (objstore.Writer, error) {
 
 func (m *mount) Store(ctx context.Context, f *staging.File, key, previous string) (objstore.Info, error) {
 	m.stores.Add(1)
-	if f.KeepsKey {
+	if f.Saved.KeepsKey {
 		m.edits.Add(1)
 	}
 	content, err := f.Content()

@@ -33,13 +33,14 @@ type node struct {
 	failure  error         // of the first failed modification
 	// isSuperseded is set by the rule of a close, for a version whose writer opened the file later.
 	isSuperseded bool
+	isOffered    bool      // core.serveRecall is running
 	nextUpload   time.Time // the earliest repetition of a failed periodic store
 
 	upload sync.Mutex // held during the periodic store of a log; acquired under content
 	// overdue is the store of a log that a close or sync has left to the timer, or nil.
 	overdue atomic.Pointer[wait]
 
-	polledAt   atomic.Int64 // see core.isPollDue
+	polledAt   atomic.Int64 // see attributes.isPollDue
 	unaccessed atomic.Bool  // opened with O_RDWR, and neither read nor written since; see noteIfUnaccessed
 
 	locking   sync.Mutex    // held to change the node's locks; acquired before their lease, and never under content

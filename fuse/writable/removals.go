@@ -51,8 +51,8 @@ func (c *core) exclude(ctx context.Context, keys ...string) (exclusion, error) {
 
 func (c *core) awaitLease(ctx context.Context, key string) error {
 	for attempts := 0; ; attempts++ {
-		err := c.leases.With(ctx, key, func(l *lease.Lease) error { return l.Hold(ctx, whole) })
-		if _, isTaken := errors.AsType[*lease.Conflict](err); !isTaken {
+		err := c.hold(ctx, key, lease.Whole)
+		if !isTaken(err) {
 			return err
 		}
 		if err := backoff.Sleep(ctx, lease.Pause(attempts)); err != nil {
@@ -154,7 +154,7 @@ func (c *core) checkUnlocked(ctx context.Context, keys ...string) error {
 			err := c.leases.With(ctx, key, func(l *lease.Lease) error {
 				return errors.Join(l.EndBurst(ctx), l.Check(ctx, reading))
 			})
-			if _, isTaken := errors.AsType[*lease.Conflict](err); isTaken {
+			if isTaken(err) {
 				return syscall.EBUSY
 			}
 			if isLeaseRefused(err) {

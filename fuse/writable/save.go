@@ -40,7 +40,7 @@ func (o objectWriter) save(ctx context.Context, v *save) (objstore.Info, error) 
 	v.content.Saved.FileTime = v.of.chosenTime()
 	isRename := v.target.Key != v.of.key
 	isInherited := v.node.inherited && v.of.onlyGrew() // its staging file has lost the flag
-	v.content.KeepsKey = (v.content.KeepsKey || isInherited) && !isRename
+	v.content.Saved.KeepsKey = (v.content.Saved.KeepsKey || isInherited) && !isRename
 	if v.of.isJoinable() && !isRename {
 		return o.saveAppends(ctx, v)
 	}

@@ -69,13 +69,20 @@ func (ss sources) SourceOf(ctx context.Context, id uint64) (Source, bool) {
 	if err != nil || len(objects) == 0 {
 		return Source{}, false
 	}
-	detachable := (!s.Written || s.Size >= minWrittenPassthroughBytes) && !ss.nodes.replaced.Contains(s.key)
+	detachable := !ss.mayBeFollowed(s) && !ss.nodes.replaced.Contains(s.key)
 	return Source{
 		Key:        s.key,
 		Object:     objects[0],
 		Detachable: detachable && n.writeHandles() == 0,
 		version:    s.version,
 	}, true
+}
+
+// mayBeFollowed reports whether a reader may wait for a file to grow. The small files of a checkpoint or a dataset have
+// known names or numbers.
+func (ss sources) mayBeFollowed(s state) bool {
+	isSingle := ss.mayBeLog(s.key) && !strings.ContainsAny(path.Base(s.key), "0123456789")
+	return ss.hasLazyName(s.key) || (s.Size < minWrittenPassthroughBytes && (s.Written || isSingle))
 }
 
 func (n *node) writeHandles() (count int) {

@@ -67,7 +67,7 @@ func (f file) commitWith(ctx context.Context, rule replaceRule) error {
 	f.setStored(info, v.target)
 	wasStreamed := s.Size > objstore.MinPartBytes && f.fs.cfg.writeBehind() == Immediate
 	if wasStreamed && s.hasChosenTime && info.FileTime != s.chosenTime() && info.ETag != joinedTag {
-		return f.copyWithTime(ctx) // the upload began before the time was set
+		return f.setFileTime(ctx) // the upload began before the time was set
 	}
 	return nil
 }

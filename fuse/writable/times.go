@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 
-	gofuse "github.com/hanwen/go-fuse/v2/fuse"
-
 	"github.com/shardwell/shardwell/fuse/writable/staging"
 	"github.com/shardwell/shardwell/objstore"
 )
@@ -19,40 +17,33 @@ func (s state) chosenTime() int64 {
 	return cmp.Or(s.ModTime, 1) // 0 would mean none
 }
 
-// SetAttr extends attributes.SetAttr. An object store keeps the time that a program sets for a file, because jobs
-// resume from their newest checkpoint.
-func (f *FS) SetAttr(cancel <-chan struct{}, in *gofuse.SetAttrIn, out *gofuse.AttrOut) gofuse.Status {
-	status := f.attributes.SetAttr(cancel, in, out)
-	setsTime := in.Valid&(gofuse.FATTR_MTIME|gofuse.FATTR_MTIME_NOW|gofuse.FATTR_SIZE) == gofuse.FATTR_MTIME
-	if !status.Ok() || !setsTime || !f.cfg.Bucket.IsObjectStore() {
-		return status
-	}
-	ctx, done := f.cfg.WithCaller(f.ctx, &in.InHeader)
-	defer done()
-	defer f.lockNode(in.NodeId)()
-	return f.withFile(&in.InHeader, in.NodeId, "setattr", func(file file) error { return file.chooseTime(ctx) })
-}
-
-// chooseTime stores the file's time, unless a store of its changes will do that. It requires core.paths.
-func (f file) chooseTime(ctx context.Context) error {
-	before := f.current()
-	if before.isDir() || before.isLink() || before.isLost() || before.isUnlinked() {
+// storeTime gives the origin the file's time, unless a store of its changes will do that. Jobs resume from their newest
+// checkpoint. If the time is the present one, isChosen is false, and only a small file gets it. It requires core.paths.
+func (f file) storeTime(ctx context.Context, isChosen bool) error {
+	s := f.current()
+	if s.isDir() || s.isLink() || s.isLost() || s.isUnlinked() {
 		return nil
 	}
-	f.update(func(s *state) { s.hasChosenTime = true })
-	switch {
-	case before.local() || before.version.kind == versionJoined:
+	f.update(func(s *state) { s.hasChosenTime = isChosen })
+	isLarge := s.Size > maxResentBytes
+	if s.local() || (isChosen && !s.version.isObject()) || (!isChosen && isLarge) {
 		return nil
-	case before.Size > maxResentBytes && f.fs.cfg.writeBehind() == Immediate:
-		return f.copyWithTime(ctx)
 	}
-	if err := f.modify(before.Size, func(*staging.File) error { return nil }); err != nil {
+	isImmediate := f.fs.cfg.writeBehind() == Immediate
+	isFileSystem := !f.fs.cfg.Bucket.IsObjectStore()
+	if isChosen && (isFileSystem || (isLarge && isImmediate)) {
+		err := f.setFileTime(ctx)
+		if isImmediate || !isOutdated(err) { // otherwise the version awaits its upload
+			return err
+		}
+	}
+	f.update(func(s *state) { s.edit = editJoinable }) // another mount's version has its own time
+	if err := f.modify(s.Size, func(*staging.File) error { return nil }); err != nil {
 		return err
 	}
-	f.update(func(s *state) {
-		s.edit = editJoinable // another mount's version has its own time
-		s.ModTime = before.ModTime
-		s.hasChosenTime = true
+	f.update(func(now *state) {
+		now.ModTime = s.ModTime
+		now.hasChosenTime = isChosen
 	})
 	err := f.commit(ctx)
 	if err != nil && f.current().unsaved() && !f.fs.stopped() {
@@ -61,23 +52,25 @@ func (f file) chooseTime(ctx context.Context) error {
 	return cmp.Or(err, f.conclude(nil))
 }
 
-// copyWithTime replaces the stored object with a copy that has the chosen time. It requires core.paths.
-func (f file) copyWithTime(ctx context.Context) error {
+// setFileTime gives the stored object the chosen time, without an upload. It requires core.paths.
+func (f file) setFileTime(ctx context.Context) error {
 	s := f.current()
 	w, err := f.fs.cfg.Backend.Origin()
-	if err != nil {
-		return err
-	}
 	dater, ok := w.(objstore.FileDater)
-	if !ok {
-		return errors.ErrUnsupported
+	if err != nil || !ok {
+		return cmp.Or(err, errors.ErrUnsupported)
 	}
 	defer f.fs.announce(s.key)
-	info, err := dater.SetFileTime(ctx, s.info(), s.chosenTime())
-	if err != nil || info.ETag == s.version.tag() {
+	stored := s.info()
+	stored.ETag = f.fs.cfg.writeBehind().Resolve(stored.ETag)
+	info, err := dater.SetFileTime(ctx, stored, s.chosenTime())
+	if errors.Is(err, objstore.ErrPermission) && !f.fs.cfg.Bucket.IsObjectStore() {
+		return nil // the mount shows another user's file as the caller's, and tar -x must not fail
+	}
+	if err != nil || info.ETag == stored.ETag {
 		return err
 	}
-	f.fs.cfg.Backend.Moved(f.fs.ctx, objstore.Moved{From: s.info(), To: info})
+	f.fs.cfg.Backend.Moved(f.fs.ctx, objstore.Moved{From: stored, To: info})
 	f.setStored(info, objstore.Info{})
 	return nil
 }

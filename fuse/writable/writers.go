@@ -58,6 +58,8 @@ type writer struct {
 	writerState
 	slot   int64
 	thread uint32 // the latest caller, which saves looking up its process
+
+	hasStream bool // an heir has written through a standard stream
 }
 
 // writersWhere returns the writers that satisfy a condition.
@@ -121,6 +123,10 @@ func (f file) addWriter(saved writerState, thread uint32) (_ *writer, err error)
 		return nil, err
 	}
 	w := &writer{writerState: saved}
+	if saved.Role == heir {
+		held, _ := f.descriptors(thread) // if they are unknown, its close stores the file
+		w.hasStream = slices.ContainsFunc(held, isStandardStream)
+	}
 	if err := f.fs.nodes.insertWriter(f.node, w); err != nil {
 		return nil, err
 	}
@@ -198,6 +204,7 @@ func (f file) storeFor(ctx context.Context, w *writer, rule replaceRule) error {
 	case leaveToOpener:
 		f.setStake(parent, max(parent.Stake, w.Stake))
 	case leaveToTimer:
+		f.offerRecall(ctx)
 		f.deferStore(nil)
 	case storeNow:
 		return f.storeClosed(ctx, s, rule)
@@ -222,7 +229,7 @@ func (f file) chooseCloseAction(s state, w *writer, openerRemains bool) (closeAc
 	switch {
 	case s.isLost():
 		return storeNothing, errDiscarded
-	case openerRemains: // it decides whether the file is complete
+	case openerRemains && f.fs.isPartOfOpener(s, w):
 		return leaveToOpener, nil
 	case w.SyncFailed && !s.needsNoClose() && s.unsaved():
 		// The program believes that its changes are lost, so they must not appear after all.
@@ -235,6 +242,12 @@ func (f file) chooseCloseAction(s state, w *writer, openerRemains bool) (closeAc
 		return storeNothing, errKilled // w relied on another writer to store the file, and none is left
 	}
 	return storeNothing, nil
+}
+
+// isPartOfOpener reports whether the close of an heir leaves the store to the opener, which decides when a checkpoint
+// is complete. Otherwise each command in "for ...; do command; done >out" would upload the whole file too.
+func (c *core) isPartOfOpener(s state, heir *writer) bool {
+	return heir.Stake != author || heir.hasStream || c.cfg.AtomicFiles.Match(s.key) || !c.mayBeLog(s.key)
 }
 
 // mayDeferStore reports whether a close can leave the changes of a log to the timer.

@@ -23,10 +23,14 @@ func testChooseCloseAction(t *testing.T) {
 		want                  closeAction
 		err                   error
 	}{
-		"author":                {s: dirty, w: writerState{Stake: author}, want: storeNow},
-		"no stake":              {s: dirty},
-		"discarded":             {s: state{content: contentLost}, err: errDiscarded},
-		"heir":                  {s: dirty, openerRemains: true, want: leaveToOpener},
+		"author":           {s: dirty, w: writerState{Stake: author}, want: storeNow},
+		"no stake":         {s: dirty},
+		"discarded":        {s: state{content: contentLost}, err: errDiscarded},
+		"heir":             {s: dirty, openerRemains: true, want: leaveToOpener},
+		"heir has written": {s: dirty, w: writerState{Stake: author}, openerRemains: true, want: storeNow},
+		"heir of a checkpoint": {
+			s: state{content: contentChanged, key: "a.pt"}, w: writerState{Stake: author}, openerRemains: true, want: leaveToOpener,
+		},
 		"failed fsync":          {s: dirty, w: writerState{SyncFailed: true}, err: errSyncFailed},
 		"failed fsync, stored":  {w: writerState{SyncFailed: true}},
 		"failed fsync of a log": {s: log("log", 0, false), w: writerState{SyncFailed: true}, want: storeNow},

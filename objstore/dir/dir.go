@@ -163,7 +163,9 @@ func (s *Store) Head(ctx context.Context, key string) (objstore.Info, error) {
 	if hasLinkMark(info) {
 		return s.headLink(key)
 	}
-	return s.infoOf(key, info), nil
+	found := s.infoOf(key, info)
+	found.FileTime = s.fileTime(key, info)
+	return found, nil
 }
 
 // Get implements [objstore.Store].

@@ -230,6 +230,7 @@ func (w *Writer) put(ctx context.Context, key string, file newFile, previous str
 			return err
 		}
 		info = w.store.infoOf(key, stat)
+		info.FileTime = file.saved.FileTime
 		return w.replace(temp, dst, temp.name, key, previous)
 	})
 	return w.store.restamp(info), err
@@ -285,7 +286,11 @@ func (w *Writer) fill(ctx context.Context, f *os.File, file newFile) error {
 	now := time.Now()
 	accessed := cmp.Or(markOpened(f, file.saved), now)
 	times := []unix.Timeval{unix.NsecToTimeval(accessed.UnixNano()), unix.NsecToTimeval(now.UnixNano())}
-	return errors.Join(unix.Futimes(int(f.Fd()), times), f.Sync())
+	err := unix.Futimes(int(f.Fd()), times)
+	if err == nil && file.saved.FileTime != 0 {
+		err = markFileTime(f, file.saved.FileTime)
+	}
+	return errors.Join(err, f.Sync())
 }
 
 // Move implements [objstore.Writer].

@@ -21,8 +21,7 @@ var errFrozen = errors.New("the staging file has been given away already")
 // file has been closed or replaced with a copy.
 type Content struct {
 	*io.SectionReader
-	Saved    objstore.Saved // of the File
-	KeepsKey bool           // likewise
+	Saved objstore.Saved // of the File
 
 	file   *os.File
 	sums   *checksums
@@ -43,7 +42,7 @@ func (f *File) Draft() Content { return f.content(math.MaxInt64) }
 
 func (f *File) content(size int64) Content {
 	section := io.NewSectionReader(f.file, 0, size)
-	return Content{section, f.Saved, f.KeepsKey, f.file, f.sums, f.disk.Dir, f.space, &f.frozen}
+	return Content{section, f.Saved, f.file, f.sums, f.disk.Dir, f.space, &f.frozen}
 }
 
 // Checksum implements [chunk.Checksummer].

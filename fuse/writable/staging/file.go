@@ -43,8 +43,6 @@ type File struct {
 	IsLog bool
 	// IsInTransit marks a file that is about to be renamed. Its present name is not worth caching.
 	IsInTransit bool
-	// KeepsKey marks an edited copy of the version that it replaces, whose KMS key it must get.
-	KeepsKey bool
 	// Saved goes to the origin with the content.
 	Saved objstore.Saved
 

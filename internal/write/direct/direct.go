@@ -84,7 +84,7 @@ func (b *Backend) Store(ctx context.Context, f *staging.File, key, previous stri
 		info, err = b.storeParts(ctx, content, target{key, previous, parts.ParallelParts()}, early)
 	} else {
 		early.abort()
-		writer, err = withKeyFor(ctx, writer, content, key, previous)
+		writer, err = objstore.KeepingKey(ctx, writer, f.Saved, objstore.Info{Key: key, ETag: previous})
 		if err == nil {
 			info, err = writer.Put(ctx, key, content.SectionReader, previous, f.Saved)
 		}
@@ -95,22 +95,6 @@ func (b *Backend) Store(ctx context.Context, f *staging.File, key, previous stri
 		b.Cache.Populate(ctx, b.Bucket.Object(info), content)
 	}
 	return info, err
-}
-
-// withKeyFor returns w, or a writer with the KMS key of the version previous if content must keep that.
-func withKeyFor[W any](ctx context.Context, w W, content staging.Content, key, previous string) (W, error) {
-	keeper, ok := any(w).(objstore.KeyKeeper)
-	if !ok || !content.KeepsKey || previous == "" {
-		return w, nil
-	}
-	encrypted, err := keeper.EncryptedLike(ctx, objstore.Info{Key: key, ETag: previous})
-	if errors.Is(err, objstore.ErrNotExist) {
-		return w, objstore.ErrChanged
-	}
-	if err != nil {
-		return w, err
-	}
-	return encrypted.(W), nil // it is the same kind of writer
 }
 
 // Populate implements [writable.Populator].

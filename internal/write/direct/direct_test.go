@@ -27,7 +27,7 @@ func TestEditKeepsKey(t *testing.T) {
 		for _, want := range []string{"", "own", ""} {
 			file, err := f.Create()
 			f.ok(err)
-			file.KeepsKey = want != ""
+			file.Saved.KeepsKey = want != ""
 			f.ok(file.Write(t.Context(), make([]byte, size), 0))
 			info, err := f.Store(t.Context(), file, "edited", previous)
 			file.Close()

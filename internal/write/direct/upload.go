@@ -173,7 +173,7 @@ func (u *upload) start(ctx context.Context, w objstore.PartWriter) {
 	lasting, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(cleanupTimeout, cancel) })()
-	w, u.beginErr = withKeyFor(ctx, w, u.content, u.key, u.previous)
+	w, u.beginErr = objstore.KeepingKey(ctx, w, u.content.Saved, objstore.Info{Key: u.key, ETag: u.previous})
 	if u.beginErr != nil {
 		return
 	}

@@ -74,8 +74,8 @@ func (ld *leader) run(ctx context.Context, t task) (version string, err error) {
 	if isRefused && t.hasEncryption && ld.link.Bucket.Scheme() == chunk.SchemeS3 {
 		err = fmt.Errorf("%w; %s%s", err, encryptionNote, describe(t.encryption))
 	}
-	isForeign := t.hasEncryption && t.encryption != ld.link.Encryption && t.last().Node != ld.service.self
-	if isForeign && isDenied {
+	mayNeedOtherKey := (t.hasEncryption && t.encryption != ld.link.Encryption) || savedOf(t.last()).KeepsKey
+	if mayNeedOtherKey && isDenied && t.last().Node != ld.service.self {
 		err = foreignKeyError{err, t.last().Node}
 	}
 	return version, err
@@ -110,6 +110,9 @@ func (ld *leader) apply(ctx context.Context, w objstore.Publisher, t task) (stri
 		err = w.Delete(ctx, op.Key, op.Previous, objstore.AnyObject)
 	default:
 		current, done, err := ld.inspect(ctx, t)
+		if err == nil && !done {
+			w, err = objstore.KeepingKey(ctx, w, savedOf(op), current)
+		}
 		if err == nil && !done {
 			current, err = ld.write(ctx, at(w, t.end, op), op, current.ETag)
 		}

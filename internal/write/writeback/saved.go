@@ -18,16 +18,25 @@ const savedFormat = "-%x-%o-%x"
 // chosenFormat follows savedFormat if the file has [objstore.Saved.Chosen]. It ends with the mode of savedFormat.
 const chosenFormat = "-%x-%x-%x-%o-%o"
 
+// keepsKeySuffix ends the ID if the file has [objstore.Saved.KeepsKey]. The formats stop before it.
+const keepsKeySuffix = "-k"
+
 func recordSaved(op *journal.Op, s objstore.Saved) {
+	random, _, _ := strings.Cut(op.ID, "-")
+	op.ID = random + formatSaved(s)
+	if s.KeepsKey && op.Kind == journal.Put {
+		op.ID += keepsKeySuffix
+	}
+}
+
+func formatSaved(s objstore.Saved) string {
 	var opened int64
 	if !s.Opened.IsZero() {
 		opened = s.Opened.UnixNano()
 	}
-	random, _, _ := strings.Cut(op.ID, "-")
 	c := s.Chosen
 	if c.Fields == 0 {
-		op.ID = random + fmt.Sprintf(savedFormat, opened, s.Mode, s.FileTime)
-		return
+		return fmt.Sprintf(savedFormat, opened, s.Mode, s.FileTime)
 	}
 	// A node that reads only savedFormat gives the file its own group, which must gain nothing over the others.
 	others := s.Mode & 0o007
@@ -35,7 +44,7 @@ func recordSaved(op *journal.Op, s objstore.Saved) {
 	if c.Sets(objstore.FieldGID) {
 		plain &^= 0o070 &^ (others << 3)
 	}
-	op.ID = random + fmt.Sprintf(savedFormat+chosenFormat, opened, plain, s.FileTime,
+	return fmt.Sprintf(savedFormat+chosenFormat, opened, plain, s.FileTime,
 		c.Fields, c.To.UID, c.To.GID, c.To.Mode, s.Mode)
 }
 
@@ -45,6 +54,7 @@ func savedOf(op *journal.Op) (s objstore.Saved) {
 	c := &s.Chosen
 	_, _ = fmt.Sscanf("-"+record, savedFormat+chosenFormat, &opened, &s.Mode, &s.FileTime, // a record can end early
 		&c.Fields, &c.To.UID, &c.To.GID, &c.To.Mode, &s.Mode)
+	s.KeepsKey = strings.HasSuffix(op.ID, keepsKeySuffix)
 	if opened != 0 {
 		s.Opened = time.Unix(0, opened)
 	}

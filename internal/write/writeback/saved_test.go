@@ -13,8 +13,8 @@ import (
 func TestRecordedOwnerIsSafeForOlderNodes(t *testing.T) {
 	chosen := objstore.PermissionChange{Fields: objstore.FieldGID, To: objstore.Permissions{GID: 2001}}
 	for mode, want := range map[uint32]uint32{0o100640: 0o100600, 0o100644: 0o100644, 0o100600: 0o100600} {
-		saved := objstore.Saved{Mode: mode, Chosen: chosen, FileTime: 5}
-		op := journal.Op{ID: "RANDOM"}
+		saved := objstore.Saved{Mode: mode, Chosen: chosen, FileTime: 5, KeepsKey: mode == 0o100640}
+		op := journal.Op{ID: "RANDOM", Kind: journal.Put}
 		recordSaved(&op, saved)
 		if got := savedOf(&op); got != saved {
 			t.Errorf("%s decodes to %+v, want %+v", op.ID, got, saved)

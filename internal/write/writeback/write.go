@@ -221,6 +221,10 @@ func (c *Client) putSpill(
 	ctx context.Context, w objstore.Publisher, tempKey, key string, content staging.Content,
 ) (objstore.Info, error) {
 	if c.link.Bucket.IsObjectStore() {
+		w, err := c.link.keepingKey(ctx, w, key, content.Saved)
+		if err != nil {
+			return objstore.Info{}, err
+		}
 		return w.Put(ctx, tempKey, content.SectionReader, "", content.Saved)
 	}
 	token, err := w.Prepare(ctx, objstore.Upload{
