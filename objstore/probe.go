@@ -152,6 +152,9 @@ func (p *prober) findForms(ctx context.Context) (Capabilities, error) {
 	if err := group.Wait(); err != nil {
 		return nil, err
 	}
+	if lister, ok := p.w.(DeletedPrefixLister); ok && lister.ListsDeletedPrefixes(ctx) {
+		found[LivePrefixes] = Unenforced
+	}
 	return found, nil
 }
 

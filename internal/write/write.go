@@ -168,6 +168,7 @@ func (s *Service) preparePeer(ctx context.Context, m *mount.Mount, w objstore.Pu
 // [Service.Prepare] selected.
 func (s *Service) Configure(m *mount.Mount, c *fuse.Config) {
 	if m.Options.Writable {
+		c.Metadata = objstore.WithLivePrefixes(c.Metadata, m.Capabilities())
 		c.Cluster = s.Notices.Bucket(m.Bucket)
 		c.LazyAppends = lazyAppends(m.Options)
 		c.AtomicFiles = m.Options.AtomicFiles
@@ -178,7 +179,8 @@ func (s *Service) Configure(m *mount.Mount, c *fuse.Config) {
 	}
 	switch {
 	case m.Generation != "":
-		client := s.Writeback.Open(accessOf(m), m.Principal.Metadata(s.Metadata), tenantOf(m), m.Generation)
+		stored := objstore.WithLivePrefixes(m.Principal.Metadata(s.Metadata), m.Capabilities())
+		client := s.Writeback.Open(accessOf(m), stored, tenantOf(m), m.Generation)
 		c.Metadata = client
 		m.Backlog = client.Backlog
 		m.OnClose = client.Close

@@ -99,6 +99,7 @@ type Store struct {
 
 	route          atomic.Pointer[route]
 	v1             atomic.Bool               // the server lacks ListObjectsV2
+	isMinIO        atomic.Bool               // the server has said so
 	skipIfMatch    atomic.Bool               // the server fails If-Match even for the current ETag
 	inexact        atomic.Bool               // the server reports one version with slightly different validators
 	checksums      atomic.Int32              // a checksumSupport

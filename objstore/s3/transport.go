@@ -57,6 +57,9 @@ func (s *Store) roundTrip(req *http.Request) *exchange {
 	if err != nil {
 		return &exchange{err: err}
 	}
+	if res.Header.Get("Server") == "MinIO" {
+		s.isMinIO.Store(true)
+	}
 	x := &exchange{status: res.StatusCode, header: res.Header, bodyless: req.Method == http.MethodHead}
 	if !x.failed() {
 		x.body = res.Body

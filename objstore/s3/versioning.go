@@ -4,6 +4,8 @@ import (
 	"context"
 
 	"github.com/minio/minio-go/v7"
+
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // NeverVersioned reports whether GetBucketVersioning confirms that versioning has never been
@@ -16,4 +18,13 @@ func (s *Store) NeverVersioned(ctx context.Context) bool {
 	}
 	x := s.call(ctx, call{invoke: invoke, timeout: s.cfg.StallTimeout})
 	return !x.failed() && config.Status == ""
+}
+
+var _ objstore.DeletedPrefixLister = (*Writer)(nil)
+
+// ListsDeletedPrefixes implements [objstore.DeletedPrefixLister]. MinIO lists a prefix for as long as it has a version
+// or a delete marker, although a listing without a delimiter finds nothing there.
+func (w *Writer) ListsDeletedPrefixes(ctx context.Context) bool {
+	s := w.requests.store
+	return s.isMinIO.Load() && !s.NeverVersioned(ctx)
 }
