@@ -27,18 +27,23 @@ func (r Range) Conflicts(other Range) bool {
 	return r.Overlaps(other) && (r.Exclusive || other.Exclusive)
 }
 
-// Sorted returns ranges in a fixed order and without duplicates. It modifies its argument.
-func Sorted(ranges []Range) []Range {
-	rank := func(r Range) int {
-		if r.Exclusive {
-			return 0
+// Sorted returns ranges in a fixed order, and merges those of one kind that overlap or adjoin. It modifies ranges.
+func Sorted(ranges []Range) (merged []Range) {
+	slices.SortFunc(ranges, func(a, b Range) int { return cmp.Compare(a.Start, b.Start) })
+	for _, isExclusive := range []bool{true, false} {
+		first := len(merged)
+		for _, r := range ranges {
+			last := len(merged) - 1
+			switch {
+			case r.Exclusive != isExclusive:
+			case last >= first && r.Start <= merged[last].End+1:
+				merged[last].End = max(merged[last].End, r.End)
+			default:
+				merged = append(merged, r)
+			}
 		}
-		return 1
 	}
-	slices.SortFunc(ranges, func(a, b Range) int {
-		return cmp.Or(cmp.Compare(a.Start, b.Start), cmp.Compare(a.End, b.End), rank(a)-rank(b))
-	})
-	return slices.Compact(ranges)
+	return merged
 }
 
 // A hold is one mount's part of a record.
