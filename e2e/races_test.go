@@ -50,6 +50,8 @@ func raceOutcomes(state int, c raceCall) (next []int) {
 		"close":  {{nameClaimed, "None", namePresent}},
 		"make":   {{nameMissing, "None", namePresent}, {namePresent, "EEXIST", namePresent}},
 		"remove": {{namePresent, "None", nameMissing}, {nameMissing, "ENOENT", state}, {nameClaimed, "ENOENT", state}},
+		// Only its own mount lists a claimed name.
+		"list":   {{namePresent, "true", state}, {nameClaimed, "true", state}, {nameClaimed, "false", state}, {nameMissing, "false", state}},
 		"lock":   {{state, "None", state}},
 		"unlock": {{state, "None", state}},
 		"add":    {{state, value, state + 1}},
@@ -98,6 +100,12 @@ func (r *racer) operations(t *testing.T) (all []porcupine.Operation) {
 		last := &all[len(all)-1]
 		call := last.Input.(raceCall)
 		call.Result = event.Result
+		if call.Call == "sweep" {
+			call.Call = "remove"
+			if call.Result == "EIO" { // the documented result of a lost reply, if the file has been saved again
+				call.Result = ""
+			}
+		}
 		last.Input = call
 		last.Return = event.At
 	}
@@ -157,7 +165,7 @@ func TestNodesRace(t *testing.T) {
 	}
 }
 
-// race runs programs on all nodes at once, while replies are lost, programs are killed and a daemon restarts.
+// race runs programs on all nodes at once, while replies are lost, programs pause or are killed, and a daemon restarts.
 func race(t *testing.T, c *cluster.Cluster, seed uint64, root string, flags ...string) {
 	rng := rand.New(rand.NewPCG(seed, 0))
 	mounts := mount(t, c, root+strings.ReplaceAll(t.Name(), "/", "-")+"/", append(flags, "--writable")...)
@@ -220,13 +228,59 @@ func race(t *testing.T, c *cluster.Cluster, seed uint64, root string, flags ...s
 			byName[call.Name] = append(byName[call.Name], op)
 		}
 	}
-	if repeatedUnlock { // it may have removed the lock file of the next holder
-		isLater := func(op porcupine.Operation) bool { return op.Return > crashedAt }
-		byName["dotted"] = slices.DeleteFunc(byName["dotted"], isLater)
-		byName["dotted.lock"] = slices.DeleteFunc(byName["dotted.lock"], isLater)
+	if repeatedUnlock {
+		excuseSharedLockFile(byName, crashedAt)
 	}
 	c.Origin.SetFault(nil)
 	checkRace(t, byName, mounts[c.Nodes[0]])
+}
+
+// excuseSharedLockFile handles a repeated unlock that has removed the lock file of the next holder. Two programs then
+// hold the lock, and remove each other's file, until one finds none. Only the calls until then count as unknown.
+func excuseSharedLockFile(byName map[string][]porcupine.Operation, since int64) {
+	until := int64(math.MaxInt64)
+	for _, op := range byName["dotted.lock"] {
+		if op.Return > since && op.Input.(raceCall).Result == "ENOENT" {
+			until = min(until, op.Return)
+		}
+	}
+	for _, name := range []string{"dotted", "dotted.lock"} {
+		for i, op := range byName[name] {
+			if until != math.MaxInt64 && op.Return > since && op.Call < until {
+				byName[name][i].Input = raceCall{Call: op.Input.(raceCall).Call, Name: name}
+			}
+		}
+	}
+}
+
+// checkListings checks each listing on its own, against the changes that were acknowledged. Until then, two mounts can
+// disagree about a change.
+func checkListings(t *testing.T, listings []porcupine.Operation, byName map[string][]porcupine.Operation) {
+	for _, name := range []string{"file0", "file1", "dir0", "dir1"} {
+		hasFailed := func(op porcupine.Operation) bool { return strings.HasPrefix(op.Input.(raceCall).Result, "E") }
+		changes := slices.DeleteFunc(slices.Clone(byName[name]), hasFailed)
+		for _, op := range listings {
+			if hasFailed(op) {
+				t.Fatalf("a listing has failed: %v", op.Input)
+			}
+			isListed := slices.Contains(strings.Fields(op.Input.(raceCall).Result), name)
+			op.Input = raceCall{Call: "list", Name: name, Result: strconv.FormatBool(isListed)}
+			checkHistory(t, name, append(slices.Clone(changes), op))
+		}
+	}
+}
+
+func checkHistory(t *testing.T, name string, history []porcupine.Operation) {
+	result := porcupine.CheckOperationsTimeout(raceModel.ToModel(), history, time.Minute)
+	if result == porcupine.Ok {
+		return
+	}
+	slices.SortFunc(history, func(a, b porcupine.Operation) int { return int(a.Call - b.Call) })
+	var lines []string
+	for _, op := range history {
+		lines = append(lines, fmt.Sprint((op.Call-history[0].Call)/1e6, (op.Return-history[0].Call)/1e6, op.Input))
+	}
+	t.Fatalf("the calls for %s have no legal order (%s):\n%s", name, result, strings.Join(head(lines, 150), "\n"))
 }
 
 func checkRace(t *testing.T, byName map[string][]porcupine.Operation, mount string) {
@@ -240,6 +294,8 @@ func checkRace(t *testing.T, byName map[string][]porcupine.Operation, mount stri
 		t.Errorf("the log has %d lines after %d appends:\n%q\n%q", len(got), len(appended), got, appended)
 	}
 	delete(byName, "log")
+	listings := byName["listing"]
+	delete(byName, "listing")
 	for _, name := range slices.Sorted(maps.Keys(byName)) {
 		history := byName[name]
 		t.Logf("%s: %d calls", name, len(history))
@@ -256,13 +312,8 @@ func checkRace(t *testing.T, byName map[string][]porcupine.Operation, mount stri
 		if stale > 1 { // an open can lose the race with a killed writer, or with two saves
 			t.Errorf("%d calls for %s have failed with ESTALE", stale, name)
 		}
-		if result := porcupine.CheckOperationsTimeout(raceModel.ToModel(), history, time.Minute); result != porcupine.Ok {
-			slices.SortFunc(history, func(a, b porcupine.Operation) int { return int(a.Call - b.Call) })
-			var lines []string
-			for _, op := range history {
-				lines = append(lines, fmt.Sprint((op.Call-history[0].Call)/1e6, (op.Return-history[0].Call)/1e6, op.Input))
-			}
-			t.Errorf("the calls for %s have no legal order (%s):\n%s", name, result, strings.Join(head(lines, 150), "\n"))
-		}
+		checkHistory(t, name, history)
 	}
+	t.Logf("%d listings", len(listings))
+	checkListings(t, listings, byName)
 }

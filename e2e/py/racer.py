@@ -29,18 +29,34 @@ def record(call: str, name: str, run: Callable[..., Any], *args: Any) -> Any:
     return result
 
 
+def pause() -> None:
+    """Sometimes outlasts the times for which a mount trusts a lease that it has read, or keeps one that is unused."""
+    if random.random() < 0.02:
+        time.sleep(random.uniform(0.5, 1.5))
+
+
 def create(name: str) -> None:
     opened = []
     record("open", name, lambda: opened.append(os.open(name, os.O_WRONLY | os.O_CREAT | os.O_EXCL)))
     for fd in opened:
         os.write(fd, b"the same on all nodes")
+        pause()
         record("close", name, os.close, fd)
+
+
+def sweep() -> None:
+    """Removes files while their listing is open, as rm -r does."""
+    with os.scandir() as entries:
+        for entry in entries:
+            if entry.name.startswith("file"):
+                pause()
+                record("sweep", entry.name, os.unlink, entry.name)
 
 
 def names(rng: random.Random, own: str) -> None:
     file = f"file{rng.randrange(2)}"
     directory = f"dir{rng.randrange(2)}"
-    match rng.randrange(8):
+    match rng.randrange(10):
         case 0 | 1:
             create(file)
         case 2:
@@ -53,10 +69,15 @@ def names(rng: random.Random, own: str) -> None:
             record("remove", directory, os.rmdir, directory)
         case 7:
             record("remove", directory, os.rename, directory, own)
+        case 8:
+            record("list", "listing", lambda: " ".join(name for name in os.listdir() if not name.startswith("own")))
+        case 9:
+            sweep()
 
 
 def add_one(fd: int) -> int:
     value = int(os.pread(fd, WIDTH, 0) or 0)
+    pause()
     os.pwrite(fd, b"%*d" % (WIDTH, value + 1), 0)
     return value
 
@@ -67,6 +88,16 @@ def count_in_locked_file(name: str, lock: Callable[[int, int], Any]) -> int:
         value = add_one(file.fileno())
         lock(file.fileno(), fcntl.LOCK_UN)
     return value
+
+
+def count_after_burst(name: str) -> int:
+    """Changes its lock as often as SQLite, so that the mount takes a spare hold."""
+    with open(os.open(name, os.O_RDWR | os.O_CREAT), "r+b", buffering=0) as file:
+        for _ in range(4):
+            fcntl.lockf(file, fcntl.LOCK_SH)
+            fcntl.lockf(file, fcntl.LOCK_UN)
+        fcntl.lockf(file, fcntl.LOCK_EX)
+        return add_one(file.fileno())
 
 
 def count_in(name: str) -> int:
@@ -87,7 +118,7 @@ def read_shared(name: str) -> int:
 
 
 def locks(rng: random.Random, _own: str) -> None:
-    match rng.randrange(4):
+    match rng.randrange(5):
         case 0:
             record("add", "flock", count_in_locked_file, "flock", fcntl.flock)
         case 1:
@@ -96,6 +127,8 @@ def locks(rng: random.Random, _own: str) -> None:
             record("add", "beside", count_beside_locked_file, "beside")
         case 3:
             record("read", "flock", read_shared, "flock")
+        case 4:
+            record("add", "fcntl", count_after_burst, "fcntl")
 
 
 def create_lock_file(name: str) -> None:
@@ -127,6 +160,7 @@ def main() -> None:
     role, mount, seed, stop_file = sys.argv[1:]
     step = {"names": names, "locks": locks, "lock-files": lock_files, "appends": appends}[role]
     rng = random.Random(seed)
+    random.seed(seed + "pauses")
     os.chdir(mount)
     count = 0
     while not os.path.exists(stop_file):
