@@ -33,8 +33,11 @@ func (f file) storeTime(ctx context.Context, isChosen bool) error {
 	isFileSystem := !f.fs.cfg.Bucket.IsObjectStore()
 	if isChosen && (isFileSystem || (isLarge && isImmediate)) {
 		err := f.setFileTime(ctx)
-		if isImmediate || !isOutdated(err) { // otherwise the version awaits its upload
+		if !isFileSystem || !isOutdated(err) {
 			return err
+		}
+		if isImmediate || !s.Written { // otherwise this mount's version awaits its upload
+			return nil
 		}
 	}
 	f.update(func(s *state) { s.edit = editJoinable }) // another mount's version has its own time

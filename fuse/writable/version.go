@@ -36,7 +36,14 @@ func versionOf(tag string) version {
 
 // tag returns the form of v for an [objstore.Info] or a slot.
 func (v version) tag() string {
-	return [...]string{versionNone: "", versionStored: v.etag, versionJoined: joinedTag, versionClaimed: claimedTag}[v.kind]
+	switch v.kind {
+	case versionJoined:
+		return joinedTag
+	case versionClaimed:
+		return claimedTag
+	default:
+		return v.etag
+	}
 }
 
 // exists reports whether the origin knows of the file.

@@ -287,8 +287,8 @@ func (w *Writer) fill(ctx context.Context, f *os.File, file newFile) error {
 	accessed := cmp.Or(markOpened(f, file.saved), now)
 	times := []unix.Timeval{unix.NsecToTimeval(accessed.UnixNano()), unix.NsecToTimeval(now.UnixNano())}
 	err := unix.Futimes(int(f.Fd()), times)
-	if err == nil && file.saved.FileTime != 0 {
-		err = markFileTime(f, file.saved.FileTime)
+	if file.saved.FileTime != 0 {
+		_ = markFileTime(f, file.saved.FileTime) // a refusal must not cost the content
 	}
 	return errors.Join(err, f.Sync())
 }

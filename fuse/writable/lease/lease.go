@@ -45,7 +45,7 @@ func Pause(attempts int) time.Duration {
 	return backoff.Jitter(backoff.Exponential(minPause, maxPause, attempts))
 }
 
-// A Lease is one mount's view of a lease. Its methods may be called only between [Table.Lock] and Unlock.
+// A Lease is one mount's view of a lease. Its methods may be called only within [Table.With].
 type Lease struct {
 	table *Table
 	key   string
@@ -69,12 +69,6 @@ type Lease struct {
 	epoch   uint64 // 0 until Epoch needs one
 	seenAt  time.Time
 	isStale bool // record must be loaded before the next write
-}
-
-// Unlock ends the caller's use of l.
-func (l *Lease) Unlock() {
-	<-l.turn
-	l.table.unref(l)
 }
 
 func (l *Lease) isCertain() bool {

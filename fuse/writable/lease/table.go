@@ -66,26 +66,17 @@ func NewTable(cfg Config) *Table {
 	return t
 }
 
-// Lock returns the lease with the given key for the caller's exclusive use, until [Lease.Unlock]. It makes no request,
-// and fails only if ctx is done first.
-func (t *Table) Lock(ctx context.Context, key string) (*Lease, error) {
+// With calls do with the lease that has the given key, for its exclusive use. With itself makes no request, and fails
+// only if ctx is done first.
+func (t *Table) With(ctx context.Context, key string, do func(*Lease) error) error {
 	l := t.ref(key)
+	defer t.unref(l)
 	select {
 	case l.turn <- struct{}{}:
-		return l, nil
 	case <-ctx.Done():
-		t.unref(l)
-		return nil, ctx.Err()
+		return ctx.Err()
 	}
-}
-
-// With calls do between [Table.Lock] and [Lease.Unlock].
-func (t *Table) With(ctx context.Context, key string, do func(*Lease) error) error {
-	l, err := t.Lock(ctx, key)
-	if err != nil {
-		return err
-	}
-	defer l.Unlock()
+	defer func() { <-l.turn }()
 	return do(l)
 }
 
