@@ -86,7 +86,8 @@ func (c *core) recall(ctx context.Context, n *node) error {
 	name := objstore.TransientKey(s.key, forRecall)
 	count := c.recallCount(ctx, name)
 	earlier := lease.Range{Start: count - min(count, maxRecalls), End: count, Exclusive: true}
-	for start, attempts := time.Now(), 0; count != 0 && time.Since(start) < lease.Lifetime; attempts++ {
+	start := time.Now()
+	for attempts := 0; count != 0 && time.Since(start) < lease.Lifetime; attempts++ {
 		err := c.checkLease(ctx, name, earlier)
 		if !isTaken(err) {
 			break
