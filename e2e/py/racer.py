@@ -16,6 +16,7 @@ from collections.abc import Callable
 from typing import Any
 
 WIDTH = 12  # of a counter, so that a kill cannot tear one
+MIN_NAME_STEPS = 30  # so that each name is created even on a busy machine
 
 
 def record(call: str, name: str, run: Callable[..., Any], *args: Any) -> Any:
@@ -163,7 +164,7 @@ def main() -> None:
     random.seed(seed + "pauses")
     os.chdir(mount)
     count = 0
-    while not os.path.exists(stop_file):
+    while not os.path.exists(stop_file) or (role == "names" and count < MIN_NAME_STEPS):
         count += 1
         step(rng, f"own-{seed}-{count}")
         time.sleep(rng.random() * 0.05)
