@@ -1,7 +1,6 @@
 package objstore
 
 import (
-	"context"
 	"syscall"
 	"time"
 )
@@ -16,8 +15,11 @@ type Saved struct {
 	// Chosen holds the owner, group and exact mode of a new file, as far as they are set. Its lists are empty. A file
 	// that replaces another keeps the permissions of that one instead.
 	Chosen PermissionChange
-	// FileTime is the [Info.FileTime] of a file that has been renamed before its upload, or 0.
+	// FileTime is the [Info.FileTime] of a file whose time a program has set, or that has been renamed before its
+	// upload. Otherwise it is 0.
 	FileTime int64
+	// KeepsKey marks an edited copy of the version that it replaces, whose KMS key it must get; see [KeepingKey].
+	KeepsKey bool
 }
 
 // Withheld returns the permissions that mode denies to the group or to others, if it does not let them read.
@@ -38,19 +40,6 @@ func ModeWithout(withheld uint32) uint32 {
 		return 0
 	}
 	return syscall.S_IFREG | 0o666&^withheld
-}
-
-type savedKey struct{}
-
-// WithSaved returns a context whose writes of content record s.
-func WithSaved(ctx context.Context, s Saved) context.Context {
-	return context.WithValue(ctx, savedKey{}, s)
-}
-
-// SavedWith returns the argument of [WithSaved], or the zero value.
-func SavedWith(ctx context.Context) Saved {
-	s, _ := ctx.Value(savedKey{}).(Saved)
-	return s
 }
 
 // OpenedText returns s.Opened in RFC 3339 format, or "" if it is zero.

@@ -59,15 +59,15 @@ func (c *core) openLeases() {
 	needed := c.restoreLocks()
 	for _, n := range c.nodes.byID {
 		s := n.state
-		if s.Claimed {
+		if s.creation == creationClaimed {
 			needed[objstore.TransientKey(s.key, forCreation)] = whole
 		}
-		if s.Kept && objstore.IsTransientFor(s.key, forOpenFile) { // version 0.8 has used another name, and no lease
+		if s.name == nameKept && objstore.IsTransientFor(s.key, forOpenFile) { // version 0.8 has taken no lease
 			needed[keepingKey(s.key)] = whole
 		}
 		if s.Rename.NewParent != 0 {
 			needed[objstore.TransientKey(s.key, forRemoval)] = whole
-			needed[objstore.TransientKey(c.keyOf(s.Rename.NewParent, s.version), forRemoval)] = whole
+			needed[objstore.TransientKey(c.keyOf(s.Rename.NewParent, s.renameTo), forRemoval)] = whole
 		}
 	}
 	for key, slot := range c.nodes.savedLeases {
@@ -120,6 +120,21 @@ func isLeaseRefused(err error) bool {
 		errors.Is(err, objstore.ErrNotExist)
 }
 
+// hold makes r the mount's only range in the lease with the given key.
+func (c *core) hold(ctx context.Context, key string, r lease.Range) error {
+	return c.leases.With(ctx, key, func(l *lease.Lease) error { return l.Hold(ctx, []lease.Range{r}) })
+}
+
+// checkLease returns a [*lease.Conflict] if another mount's hold is in the way of r.
+func (c *core) checkLease(ctx context.Context, key string, r lease.Range) error {
+	return c.leases.With(ctx, key, func(l *lease.Lease) error { return l.Check(ctx, r) })
+}
+
+func isTaken(err error) bool {
+	_, ok := errors.AsType[*lease.Conflict](err)
+	return ok
+}
+
 // releaseLease gives up a lease in the background.
 func (c *core) releaseLease(key string, delay time.Duration) {
 	_ = c.leases.With(c.ctx, key, func(l *lease.Lease) error { // otherwise the next process does it
@@ -136,7 +151,7 @@ func (c *core) fence(ctx context.Context, thread uint32, changed *node) error {
 	doubtful := c.locks.doubtful(c.leases)
 	for _, n := range c.nodes.beingWritten() {
 		s := c.nodes.state(n)
-		if !s.Claimed {
+		if s.creation != creationClaimed {
 			continue
 		}
 		if key := objstore.TransientKey(s.key, forCreation); c.leases.Doubts(key) {

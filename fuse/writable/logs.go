@@ -33,14 +33,16 @@ func (f file) detectLog(w *writer, in *gofuse.WriteIn, data []byte) {
 	isLog := in.Flags&syscall.O_APPEND != 0
 	isFirst := w.Stake != author || s.Size == 0
 	if !isLog && isFirst && bytes.IndexByte(data, 0) < 0 {
-		isLog = s.Redirected || f.isStandardStream(in.Pid)
+		isLog = s.Redirected || f.isOnlyStream(in.Pid)
 	}
 	if isLog && f.fs.mayBeLog(s.key) {
 		f.update(func(s *state) { s.Log = true })
 	}
 }
 
-func (f file) isStandardStream(thread uint32) bool {
+func isStandardStream(fd int) bool { return fd == syscall.Stdout || fd == syscall.Stderr }
+
+func (f file) isOnlyStream(thread uint32) bool {
 	held, _ := f.descriptors(thread) // an error gives none
 	return onlyStandardStreams(held)
 }
@@ -48,7 +50,7 @@ func (f file) isStandardStream(thread uint32) bool {
 // onlyStandardStreams reports whether a process holds a file as nothing but its standard output or
 // error. A shell also uses those for a moment when it writes to another descriptor.
 func onlyStandardStreams(descriptors []int) bool {
-	isOther := func(fd int) bool { return fd != syscall.Stdout && fd != syscall.Stderr }
+	isOther := func(fd int) bool { return !isStandardStream(fd) }
 	return len(descriptors) > 0 && !slices.ContainsFunc(descriptors, isOther)
 }
 
@@ -69,14 +71,14 @@ func (s state) isBetweenStores(now time.Time) bool {
 
 // isLazy reports whether a close may succeed and leave the changes of a file to the timer.
 func (c *core) isLazy(s state) bool {
-	return s.Log && s.Appended && s.unsaved() && c.cfg.LazyAppends.Match(s.key)
+	return s.Log && s.onlyGrew() && s.unsaved() && c.cfg.LazyAppends.Match(s.key)
 }
 
 // awaitsTimer reports whether the changes must be kept although the file may have no writer.
 func (s state) awaitsTimer() bool { return s.Deferred && s.needsNoClose() }
 
 // isOrphan reports whether the file has only the data of killed writers, and has lost its name.
-func (s state) isOrphan() bool { return s.unsaved() && !s.Writing && !s.Attached && s.Size > 0 }
+func (s state) isOrphan() bool { return s.unsaved() && !s.Writing && !s.isAttached() && s.Size > 0 }
 
 // deferStore leaves the changes of a log or of killed writers to the timer. cause is the error of a store, or nil.
 func (f file) deferStore(cause error) {

@@ -64,7 +64,7 @@ func (l logUploader) tidy(n *node, storeErr error) {
 	s := file.current()
 	switch {
 	case s.awaitsTimer() && (errors.Is(storeErr, objstore.ErrChanged) || errors.Is(storeErr, ErrUnusable)),
-		s.Torn && errors.Is(storeErr, errNoCopy):
+		s.isTorn() && errors.Is(storeErr, errNoCopy):
 		_ = file.discard(storeErr)
 	case s.isOrphan(): // until a sync, a child that has inherited a descriptor can complete it
 		if s.Awaited != 0 {
@@ -145,7 +145,7 @@ func (l logUploader) beginUpload(n *node, u urgency) (*staging.File, state, erro
 		return nil, s, err
 	}
 	content.IsLog = s.Log
-	content.KeepsKey = n.staged.KeepsKey
+	content.Saved = n.staged.Saved
 	n.upload.Lock()
 	return content, s, nil
 }

@@ -57,6 +57,7 @@ func mountOrigin(t *testing.T, origin string, atomicFiles pattern.List) *mount {
 		Writable: true, Metadata: m, Data: m, Writes: m, Cluster: m,
 		LazyAppends: "events *.lazy", AtomicFiles: atomicFiles,
 		Retrying: func(string, time.Time) error { return nil },
+		Logger:   writable.InvariantLogger(t),
 	})
 	m.ok(err)
 	m.ok(m.session.Mount(t.TempDir()))
@@ -193,7 +194,7 @@ func (m *mount) Origin() (objstore.Writer, error) {
 
 func (m *mount) Store(ctx context.Context, f *staging.File, key, previous string) (objstore.Info, error) {
 	m.stores.Add(1)
-	if f.KeepsKey {
+	if f.Saved.KeepsKey {
 		m.edits.Add(1)
 	}
 	content, err := f.Content()
@@ -203,7 +204,7 @@ func (m *mount) Store(ctx context.Context, f *staging.File, key, previous string
 	if err != nil {
 		return objstore.Info{}, err
 	}
-	return m.writer().Put(objstore.WithSaved(ctx, f.Saved), key, content.SectionReader, previous)
+	return m.writer().Put(ctx, key, content.SectionReader, previous, f.Saved)
 }
 
 func (m *mount) Head(ctx context.Context, _ objstore.Query, key string) (objstore.Info, time.Duration, error) {

@@ -33,13 +33,14 @@ type node struct {
 	failure  error         // of the first failed modification
 	// isSuperseded is set by the rule of a close, for a version whose writer opened the file later.
 	isSuperseded bool
+	isOffered    bool      // core.serveRecall is running
 	nextUpload   time.Time // the earliest repetition of a failed periodic store
 
 	upload sync.Mutex // held during the periodic store of a log; acquired under content
 	// overdue is the store of a log that a close or sync has left to the timer, or nil.
 	overdue atomic.Pointer[wait]
 
-	polledAt   atomic.Int64 // see core.isPollDue
+	polledAt   atomic.Int64 // see attributes.isPollDue
 	unaccessed atomic.Bool  // opened with O_RDWR, and neither read nor written since; see noteIfUnaccessed
 
 	locking   sync.Mutex    // held to change the node's locks; acquired before their lease, and never under content
@@ -132,7 +133,7 @@ func (f file) closeIfUnused() {
 	if len(f.handles) > 0 || len(f.writers) > 0 || s.awaitsTimer() {
 		return
 	}
-	if s.Unlinked && f.fs.cfg.Readers(s.ID) != NoReaders { // from before a restart
+	if s.isUnlinked() && f.fs.cfg.Readers(s.ID) != NoReaders { // from before a restart
 		return
 	}
 	f.endKeeping()
@@ -141,7 +142,7 @@ func (f file) closeIfUnused() {
 		if f.current().unsaved() { // the file system is stopping
 			return
 		}
-	} else if s.Dirty { // an unlinked file
+	} else if s.content != contentStored { // unlinked, or lost already
 		f.invalidate()
 	}
 	f.closeStaged()
@@ -164,7 +165,7 @@ func (f file) discard(cause error) error {
 		return cause
 	}
 	f.awaitUpload()
-	if !f.current().Failed {
+	if !f.current().isLost() {
 		f.recordLoss(cause)
 	}
 	f.invalidate()
@@ -175,7 +176,7 @@ func (f file) discard(cause error) error {
 func (f file) invalidate() {
 	f.fs.endClaim(f.node, 0)
 	f.update(func(s *state) {
-		s.Failed = true
+		s.content = contentLost
 		s.Writing = false
 	})
 	f.closeStaged()

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -63,10 +62,10 @@ func (r *race) Moved(context.Context, objstore.Moved) {}
 func (r *race) Removed(objstore.Info)                 {}
 
 func (r *race) Store(ctx context.Context, f *staging.File, key, previous string) (objstore.Info, error) {
-	return r.Put(ctx, key, io.NewSectionReader(f, 0, f.Size()), previous)
+	return r.Put(ctx, key, io.NewSectionReader(f, 0, f.Size()), previous, objstore.Saved{})
 }
 
-func (r *race) Put(ctx context.Context, key string, content *io.SectionReader, previous string) (info objstore.Info, err error) {
+func (r *race) Put(ctx context.Context, key string, content *io.SectionReader, previous string, saved objstore.Saved) (info objstore.Info, err error) {
 	data, err := io.ReadAll(content)
 	r.request(func() {
 		current, _ := r.mem.Head(ctx, key)
@@ -91,7 +90,7 @@ func (r *race) Copy(context.Context, objstore.Info, string, string) (objstore.In
 	return objstore.Info{}, errors.ErrUnsupported
 }
 
-func (r *race) Delete(_ context.Context, key, _ string) error {
+func (r *race) Delete(_ context.Context, key, _ string, _ objstore.Target) error {
 	r.request(func() { r.mem.Delete(key) })
 	return nil
 }
@@ -137,7 +136,7 @@ func (r *race) mount(t *testing.T) *FS {
 	}
 	t.Cleanup(func() { state.Close() })
 	f, err := New(Config{
-		Metadata: r, Backend: r, Cluster: r, State: state, OpenFiles: new(atomic.Int64), Logger: slog.New(slog.DiscardHandler),
+		Metadata: r, Backend: r, Cluster: r, State: state, OpenFiles: new(atomic.Int64), Logger: InvariantLogger(t),
 		Open:     func(_ string, version objstore.Info) (Reader, error) { return raceReader{r, version}, nil },
 		Retrying: func(string, time.Time) error { return nil },
 		Fate:     func(*gofuse.InHeader) process.Fate { return process.Running },

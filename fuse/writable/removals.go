@@ -51,8 +51,8 @@ func (c *core) exclude(ctx context.Context, keys ...string) (exclusion, error) {
 
 func (c *core) awaitLease(ctx context.Context, key string) error {
 	for attempts := 0; ; attempts++ {
-		err := c.leases.With(ctx, key, func(l *lease.Lease) error { return l.Hold(ctx, whole) })
-		if _, isTaken := errors.AsType[*lease.Conflict](err); !isTaken {
+		err := c.hold(ctx, key, lease.Whole)
+		if !isTaken(err) {
 			return err
 		}
 		if err := backoff.Sleep(ctx, lease.Pause(attempts)); err != nil {
@@ -83,8 +83,7 @@ func (e exclusion) end() {
 func (c *core) takeFile(ctx context.Context, h *gofuse.InHeader, n *node) (exclusion, objstore.Target, error) {
 	s := c.nodes.state(n)
 	known := objstore.Target{Info: s.info()}
-	hasVersion := s.version != joinedVersion && s.version != claimedVersion
-	if s.version == "" || (hasVersion && c.cfg.Backend.DecidesRemovals()) {
+	if !s.version.exists() || (s.version.isObject() && c.cfg.Backend.DecidesRemovals()) {
 		return exclusion{}, known, nil
 	}
 	e, err := c.exclude(ctx, s.key)
@@ -92,7 +91,7 @@ func (c *core) takeFile(ctx context.Context, h *gofuse.InHeader, n *node) (exclu
 		return e, known, err
 	}
 	found := objstore.Target{Info: e.found, IsEarly: true}
-	if found.ETag == "" || !c.cfg.sameVersion(found.ETag, s.version) {
+	if found.ETag == "" || !c.cfg.hasVersion(s, found.ETag) {
 		var current foundObject
 		current, err = c.objects.findObject(ctx, s.key)
 		found = objstore.Target{Info: current.Info}
@@ -110,17 +109,17 @@ func (c *core) takeFile(ctx context.Context, h *gofuse.InHeader, n *node) (exclu
 	return exclusion{}, known, err
 }
 
-// withMarkerAsTarget returns the context for removing the marker that dir has now; see [objstore.WithTarget].
-func (c *core) withMarkerAsTarget(ctx context.Context, dir string) (context.Context, error) {
+// findMarker returns the target for removing the marker that dir has now.
+func (c *core) findMarker(ctx context.Context, dir string) (objstore.Target, error) {
 	if !c.cfg.Bucket.IsObjectStore() || c.cfg.Backend.DecidesRemovals() {
-		return ctx, nil
+		return objstore.AnyObject, nil
 	}
 	marker, err := c.objects.findObject(ctx, dir)
 	if errors.Is(err, objstore.ErrPermission) { // a policy may allow only the deletion
-		return ctx, nil
+		return objstore.AnyObject, nil
 	}
 	marker.Key = dir
-	return objstore.WithTarget(ctx, objstore.Target{Info: marker.Info}), err
+	return objstore.Target{Info: marker.Info}, err
 }
 
 // remains describes what a listing has found in a directory besides its entries.
@@ -155,7 +154,7 @@ func (c *core) checkUnlocked(ctx context.Context, keys ...string) error {
 			err := c.leases.With(ctx, key, func(l *lease.Lease) error {
 				return errors.Join(l.EndBurst(ctx), l.Check(ctx, reading))
 			})
-			if _, isTaken := errors.AsType[*lease.Conflict](err); isTaken {
+			if isTaken(err) {
 				return syscall.EBUSY
 			}
 			if isLeaseRefused(err) {
@@ -192,7 +191,7 @@ func (c *core) sweep(ctx context.Context, dir string, r remains) error {
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(parallelNodes)
 	for _, key := range keys {
-		group.Go(func() error { return w.Delete(ctx, key, "") })
+		group.Go(func() error { return w.Delete(ctx, key, "", objstore.AnyObject) })
 	}
 	return group.Wait()
 }

@@ -38,7 +38,7 @@ type Source struct {
 	// does not see later changes to it.
 	Detachable bool
 
-	version string
+	version version
 }
 
 // MayChangeInPlace reports whether a file is of a kind that programs change while others read it: an SQLite database,
@@ -62,20 +62,27 @@ type sources struct {
 func (ss sources) SourceOf(ctx context.Context, id uint64) (Source, bool) {
 	n := ss.nodes.get(id)
 	s := ss.nodes.state(n)
-	if n == nil || s.changing() || s.Failed || s.version == "" || s.version == joinedVersion {
+	if n == nil || s.changing() || s.isLost() || !s.version.isObject() {
 		return Source{}, false
 	}
 	objects, err := ss.cfg.writeBehind().Locate(ctx, s.info())
 	if err != nil || len(objects) == 0 {
 		return Source{}, false
 	}
-	detachable := (!s.Written || s.Size >= minWrittenPassthroughBytes) && !ss.nodes.replaced.Contains(s.key)
+	detachable := !ss.mayBeFollowed(s) && !ss.nodes.replaced.Contains(s.key)
 	return Source{
 		Key:        s.key,
 		Object:     objects[0],
 		Detachable: detachable && n.writeHandles() == 0,
 		version:    s.version,
 	}, true
+}
+
+// mayBeFollowed reports whether a reader may wait for a file to grow. The small files of a checkpoint or a dataset have
+// known names or numbers.
+func (ss sources) mayBeFollowed(s state) bool {
+	isSingle := ss.mayBeLog(s.key) && !strings.ContainsAny(path.Base(s.key), "0123456789")
+	return ss.hasLazyName(s.key) || (s.Size < minWrittenPassthroughBytes && (s.Written || isSingle))
 }
 
 func (n *node) writeHandles() (count int) {
@@ -92,8 +99,8 @@ func (n *node) writeHandles() (count int) {
 // IsCurrent reports whether source, an earlier result of SourceOf, still holds the current content of file id.
 func (ss sources) IsCurrent(id uint64, source Source) bool {
 	s := ss.nodes.state(ss.nodes.get(id))
-	sameObject := source.version != "" && s.version == source.version && s.key == source.Key
-	return sameObject && !s.Dirty && !s.Failed && !s.Unlinked
+	sameObject := source.version.exists() && s.version == source.version && s.key == source.Key
+	return sameObject && s.content == contentStored && !s.isUnlinked()
 }
 
 // Replace detaches a node from its name, so that the next lookup creates a new node. The old node keeps its content.
@@ -104,7 +111,7 @@ func (ss sources) Replace(id uint64) {
 		return
 	}
 	ss.nodes.update(n, func(s *state) {
-		if s.Attached {
+		if s.isAttached() {
 			ss.nodes.replaced.Add(s.key, *s)
 		}
 		detach(s)
@@ -114,7 +121,7 @@ func (ss sources) Replace(id uint64) {
 // inherit copies to s the attributes that the origin does not store, from the node that s replaces.
 func (t *table) inherit(s *state) {
 	old, ok := t.replaced.Peek(s.key)
-	if ok && !s.isDir() && t.cfg.sameVersion(old.version, s.version) {
+	if ok && !s.isDir() && t.cfg.sameVersion(old.version.tag(), s.version.tag()) {
 		s.Mode = old.Mode
 		s.Creator = old.Creator
 		s.ModTime = old.ModTime

@@ -58,6 +58,8 @@ type writer struct {
 	writerState
 	slot   int64
 	thread uint32 // the latest caller, which saves looking up its process
+
+	hasStream bool // an heir has written through a standard stream
 }
 
 // writersWhere returns the writers that satisfy a condition.
@@ -121,6 +123,10 @@ func (f file) addWriter(saved writerState, thread uint32) (_ *writer, err error)
 		return nil, err
 	}
 	w := &writer{writerState: saved}
+	if saved.Role == heir {
+		held, _ := f.descriptors(thread) // if they are unknown, its close stores the file
+		w.hasStream = slices.ContainsFunc(held, isStandardStream)
+	}
 	if err := f.fs.nodes.insertWriter(f.node, w); err != nil {
 		return nil, err
 	}
@@ -151,7 +157,7 @@ func (f file) setStake(w *writer, s stake) {
 // flush handles the close of one descriptor by a thread of the process id. It returns a closing for each writer whose
 // last close this may be. If the error is errUnknownFate, nothing has changed. It requires core.paths.
 func (f file) flush(ctx context.Context, handle uint64, id, thread uint32) (closings []closing, err error) {
-	if f.current().Failed {
+	if f.current().isLost() {
 		return nil, errDiscarded
 	}
 	own := f.writersWhere(func(w *writer) bool { return w.Process == id })
@@ -198,6 +204,7 @@ func (f file) storeFor(ctx context.Context, w *writer, rule replaceRule) error {
 	case leaveToOpener:
 		f.setStake(parent, max(parent.Stake, w.Stake))
 	case leaveToTimer:
+		f.offerRecall(ctx)
 		f.deferStore(nil)
 	case storeNow:
 		return f.storeClosed(ctx, s, rule)
@@ -220,9 +227,9 @@ const (
 // openerRemains says that w has inherited its handle from a process that has not closed it.
 func (f file) chooseCloseAction(s state, w *writer, openerRemains bool) (closeAction, error) {
 	switch {
-	case s.Failed:
+	case s.isLost():
 		return storeNothing, errDiscarded
-	case openerRemains: // it decides whether the file is complete
+	case openerRemains && f.fs.isPartOfOpener(s, w):
 		return leaveToOpener, nil
 	case w.SyncFailed && !s.needsNoClose() && s.unsaved():
 		// The program believes that its changes are lost, so they must not appear after all.
@@ -235,6 +242,12 @@ func (f file) chooseCloseAction(s state, w *writer, openerRemains bool) (closeAc
 		return storeNothing, errKilled // w relied on another writer to store the file, and none is left
 	}
 	return storeNothing, nil
+}
+
+// isPartOfOpener reports whether the close of an heir leaves the store to the opener, which decides when a checkpoint
+// is complete. Otherwise each command in "for ...; do command; done >out" would upload the whole file too.
+func (c *core) isPartOfOpener(s state, heir *writer) bool {
+	return heir.Stake != author || heir.hasStream || c.cfg.AtomicFiles.Match(s.key) || !c.mayBeLog(s.key)
 }
 
 // mayDeferStore reports whether a close can leave the changes of a log to the timer.
@@ -292,18 +305,20 @@ func (f file) conclude(cause error) error {
 		s.Writing = false
 		s.Log = s.Log && isDeferred
 		s.Redirected = false
-		if !s.Dirty {
+		if !s.local() {
 			s.lostLease = nil
 		}
 		// Any other remaining changes are those of killed writers. The name reverts to the stored object,
 		// but a child that has inherited a descriptor can still complete the file.
-		s.Attached = s.Attached && (isDeferred || !s.unsaved())
+		if !isDeferred && s.unsaved() {
+			detach(s)
+		}
 	})
 	s := f.current()
-	if !s.Attached {
+	if !s.isAttached() {
 		f.fs.endClaim(f.node, 0)
 	}
-	if !s.Dirty && !s.Unlinked && s.version != joinedVersion { // otherwise its readers need the staging file
+	if !s.local() && !s.isUnlinked() && s.version.kind != versionJoined { // otherwise its readers need the staging file
 		f.closeStaged()
 	}
 	return cause

@@ -173,11 +173,11 @@ func (u *upload) start(ctx context.Context, w objstore.PartWriter) {
 	lasting, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() { time.AfterFunc(cleanupTimeout, cancel) })()
-	w, u.beginErr = withKeyFor(ctx, w, u.content, u.key, u.previous)
+	w, u.beginErr = objstore.KeepingKey(ctx, w, u.content.Saved, objstore.Info{Key: u.key, ETag: u.previous})
 	if u.beginErr != nil {
 		return
 	}
-	u.token, u.beginErr = w.Begin(objstore.WithSaved(lasting, u.content.Saved), u.key, u.backend.Prefix)
+	u.token, u.beginErr = w.Begin(lasting, u.key, u.backend.Prefix, u.content.Saved)
 	if u.beginErr == nil {
 		b := u.backend
 		// Without a note, an interrupted upload stays for a day; see objstore.Namespace.AbortUploads.
