@@ -60,6 +60,8 @@ type directory struct {
 	linkNames *budget.LRU[string, dated[linkSet]]  // by directory
 	links     *budget.LRU[string, dated[realLink]] // by key
 
+	root atomic.Pointer[dated[access]] // what the kernel has been told to check for the root, and since when
+
 	invalidated atomic.Pointer[time.Time]
 	slots       chan struct{} // semaphore of maxInspections
 	overdue     atomic.Int64  // inspections that have been running for longer than slowInspection

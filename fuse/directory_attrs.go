@@ -6,7 +6,6 @@ import (
 	"os"
 	"path"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -27,7 +26,8 @@ import (
 // the request. So an invalidation before the reply leaves the inode with the attributes of its last lookup.
 
 // rootSettleTime is how long the kernel's attributes of the root are sent without an invalidation. The root has no
-// lookup, and a concurrent invalidation could discard a single reply.
+// lookup, and a concurrent invalidation could discard a single reply. stat shows them during that time, so a new mount
+// starts with those that a volume needs; see firstRootMode.
 const rootSettleTime = time.Second
 
 // A status is what the mount knows about the permissions of a node.
@@ -47,7 +47,6 @@ type directoryFS struct {
 	describe   func(id uint64) writable.Description
 	revalidate func(ctx context.Context, id uint64) error // of a read-only mount
 	errs       errorLog
-	root       atomic.Pointer[dated[access]] // what the kernel has been told to check, and since when
 }
 
 // An access is the part of the attributes that decides who may use a node.
@@ -167,32 +166,42 @@ func (d *directory) shownAccess(n writable.Description, st status, own access) a
 		if n.IsDir {
 			shown.mode = st.Mode &^ syscall.S_ISUID
 		}
-		if n.IsBehind && n.HasOwnMode && isPublic(n.Mode) && isPublic(st.PlainMode()) { // see changeMode
-			shown.mode = shown.mode&^0o777 | n.Mode
-		}
 		if n.HasOwnMode && os.Geteuid() != 0 { // the origin keeps the bits that the daemon needs
 			shown.mode = shown.mode&^0o700 | n.Mode&0o700
 		}
+	case n.IsDir:
+		shown.mode = n.Mode &^ objstore.WithheldByDir(st.PlainMode())
 	default:
 		shown.mode = n.Mode &^ objstore.Withheld(st.PlainMode())
 	}
 	if d.IsPending(n.Version) { // st may be that of an earlier file
 		shown.mode &^= objstore.Withheld(n.Mode)
 	}
-	if d.ShowsOwners || (d.SetsOwners && !isPublic(shown.mode)) {
+	if d.ShowsOwners || (d.SetsOwners && !isPublic(shown.mode, n.IsDir)) {
 		shown.Owner = gofuse.Owner{Uid: st.UID, Gid: st.GID}
 	}
-	if isForGroup(shown.mode) {
+	if isForGroup(shown.mode, n.IsDir) {
 		shown.Gid = st.GID
 	}
 	return shown
 }
 
+// readingBits returns the permissions that a user needs to read a file, or all that a directory contains.
+func readingBits(isDir bool) uint32 {
+	if isDir {
+		return objstore.MayRead | objstore.MaySearch
+	}
+	return objstore.MayRead
+}
+
 // isPublic reports whether a mode lets both the group and the others read.
-func isPublic(mode uint32) bool { return objstore.Withheld(mode) == 0 }
+func isPublic(mode uint32, isDir bool) bool {
+	want := readingBits(isDir)
+	return mode>>3&mode&want == want
+}
 
 // isForGroup reports whether it depends on a user's groups whether a mode lets them read.
-func isForGroup(mode uint32) bool { return (mode>>3^mode)&objstore.MayRead != 0 }
+func isForGroup(mode uint32, isDir bool) bool { return (mode>>3^mode)&readingBits(isDir) != 0 }
 
 // checkedAccess returns what the kernel is to check calls against.
 func (d *directory) checkedAccess(isDir bool, st status, own, shown access) access {
@@ -309,6 +318,9 @@ func (f *directoryFS) present(in *gofuse.GetAttrIn, n writable.Description, st s
 }
 
 func (f *directoryFS) isRootSettling(checked access) bool {
+	if checked.mode>>3&0o7 == checked.mode&0o7 { // the group makes no difference
+		checked.Gid = 0
+	}
 	told := f.root.Load()
 	if told == nil || told.value != checked {
 		told = &dated[access]{checked, time.Now()}

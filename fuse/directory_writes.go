@@ -181,6 +181,11 @@ func (f writableDirectoryFS) adopt(h *gofuse.InHeader, out *gofuse.EntryOut) {
 	} else if h.Gid != st.GID {
 		change.Fields |= objstore.FieldGID
 	}
+	// A store would add the owner's permission to write. Under an inherited list, an exact mode could add readers.
+	isReadOnlyFile := !n.IsDir && n.Mode&(objstore.MayWrite<<6) == 0
+	if isReadOnlyFile && f.ShowsModes && parent.isKnown && !st.HasServerACL {
+		change = change.Then(modeChange(n, n.Mode))
+	}
 	// If the file system refuses, the node stays the daemon's.
 	if change.Fields != 0 && f.fs.ChangePermissions(h, n.ID, objstore.AnyOwner, change).Ok() {
 		st.Permissions = change.Apply(st.Permissions)
@@ -276,10 +281,17 @@ func (f writableDirectoryFS) noteMode(n writable.Description, mode uint32) {
 	f.remember(n.ID, st)
 }
 
-// changeAccess carries out a chown, and a chmod if the mount shows real modes. It removes the latter from in.
+// changeAccess carries out a chown, and a chmod if the mount shows real modes. It removes the latter from in. It checks
+// the caller of any other chmod, which the writable file system then stores.
 func (f writableDirectoryFS) changeAccess(in *gofuse.SetAttrIn, n writable.Description) gofuse.Status {
 	h := &in.InHeader
-	st := f.refresh(f.conn().Context(h), n)
+	if !f.SetsOwners {
+		return f.ignoreOwner(in, n, f.refresh(f.conn().Context(h), n))
+	}
+	st, err := f.settledStatus(h, n)
+	if err != nil {
+		return f.refuse(err, "setattr", n.Key)
+	}
 	var c objstore.PermissionChange
 	if uid, ok := in.GetUID(); ok && (!st.isKnown || uid != st.UID) {
 		c = c.Then(objstore.PermissionChange{Fields: objstore.FieldUID, To: objstore.Permissions{UID: uid}})
@@ -287,17 +299,34 @@ func (f writableDirectoryFS) changeAccess(in *gofuse.SetAttrIn, n writable.Descr
 	if gid, ok := in.GetGID(); ok && (!st.isKnown || gid != st.GID) {
 		c = c.Then(objstore.PermissionChange{Fields: objstore.FieldGID, To: objstore.Permissions{GID: gid}})
 	}
-	if !f.SetsOwners {
-		return f.ignoreOwner(in, n, st)
-	}
 	mode, hasMode := in.GetMode()
-	if hasMode && f.ShowsModes && f.changeMode(n, st, mode, &c) {
+	if hasMode && f.ShowsModes {
+		c = c.Then(modeChange(n, mode))
 		in.Valid &^= gofuse.FATTR_MODE
+	} else if hasMode && n.ID == gofuse.FUSE_ROOT_ID && st.isKnown {
+		c = c.Then(rootModeChange(n, st, mode))
 	}
 	if c.Fields == 0 && !hasMode {
 		return gofuse.OK
 	}
 	return f.change(h, n, st, c)
+}
+
+// settledStatus returns the status of a node once the origin has the mount's earlier changes. Until then, the origin
+// may have another file under that name.
+func (f writableDirectoryFS) settledStatus(h *gofuse.InHeader, n writable.Description) (status, error) {
+	ctx := f.conn().Context(h)
+	if !n.IsBehind || n.IsNew() || n.IsUnlinked {
+		return f.refresh(ctx, n), nil
+	}
+	if err := f.fs.AwaitOrigin(ctx); err != nil {
+		return status{}, err
+	}
+	n = f.describe(n.ID)
+	if f.IsPending(n.Version) { // refresh would keep the last status
+		f.remember(n.ID, status{})
+	}
+	return f.refresh(ctx, n), nil
 }
 
 // ignoreOwner lets a chown succeed without effect, which tar and mv need in a Pod that runs as root. They set both IDs
@@ -308,31 +337,45 @@ func (f writableDirectoryFS) ignoreOwner(in *gofuse.SetAttrIn, n writable.Descri
 		shown := f.shownAccess(n, st, access{Owner: gofuse.Owner{Gid: f.cfg.GID}})
 		_, hasUser := in.GetUID()
 		st.hasOtherGroup = gid != shown.Gid && (!st.isKnown || gid != st.GID)
-		if st.hasOtherGroup && !isPublic(shown.mode) && (!hasUser || isForGroup(shown.mode)) {
+		if st.hasOtherGroup && !isPublic(shown.mode, n.IsDir) && (!hasUser || isForGroup(shown.mode, n.IsDir)) {
 			return gofuse.EPERM
 		}
 		f.remember(n.ID, st)
 	}
-	if st.hasOtherGroup && in.Mode&objstore.MayRead == 0 {
+	if want := readingBits(n.IsDir); st.hasOtherGroup && in.Mode&want != want {
 		in.Mode &^= 0o070
 	}
 	return gofuse.OK
 }
 
-// changeMode adds a chmod to c. It returns false if that would make a tool wait for the upload of each public file that
-// it copies. The mode then lasts only as long as the node.
-func (f writableDirectoryFS) changeMode(
-	n writable.Description, st status, mode uint32, c *objstore.PermissionChange,
-) bool {
+// modeChange returns the change that a chmod of n makes. A file gets no set-ID or sticky bit.
+func modeChange(n writable.Description, mode uint32) objstore.PermissionChange {
+	mode &= 0o7777
 	if !n.IsDir {
 		mode &= 0o777
 	}
-	isHarmless := isPublic(mode) && isPublic(n.Mode) && (!st.isKnown || (isPublic(st.Mode) && st.ACL == ""))
-	if n.IsBehind && !n.IsNew() && isHarmless && c.Fields == 0 {
-		return false
+	return objstore.PermissionChange{Fields: objstore.FieldMode, To: objstore.Permissions{Mode: mode}}
+}
+
+// rootModeChange returns the part of a chmod that decides who reads the root of a mount with modes of its own. The
+// writable file system stores such modes only below the root.
+func rootModeChange(root writable.Description, st status, mode uint32) objstore.PermissionChange {
+	const sharedReading = 0o055
+	stored := (st.Mode | mode&sharedReading) &^ objstore.WithheldByDir(mode)
+	if stored == st.Mode {
+		return objstore.PermissionChange{}
 	}
-	*c = c.Then(objstore.PermissionChange{Fields: objstore.FieldMode, To: objstore.Permissions{Mode: mode & 0o7777}})
-	return true
+	return modeChange(root, stored)
+}
+
+// isOwner reports whether a user may change the permissions of a node. Its creator stands in for an owner who is not
+// known, and for a daemon that may not give files away.
+func isOwner(uid uint32, n writable.Description, st status) bool {
+	if st.isKnown && st.UID == uid {
+		return true
+	}
+	isDaemons := st.UID != 0 && int(st.UID) == os.Geteuid()
+	return n.Creator != 0 && n.Creator == uid && (!st.isKnown || isDaemons)
 }
 
 // change applies c, which may be empty, if the caller may change the permissions of n.
@@ -345,9 +388,7 @@ func (f writableDirectoryFS) change(
 		if err != nil {
 			return f.refuse(err, "setattr", n.Key)
 		}
-		isOwner := (st.isKnown && st.UID == caller.UID) || (n.Creator != 0 && n.Creator == caller.UID)
-		isHarmless := c.Fields == 0 && st.isKnown && isPublic(st.PlainMode())
-		if !caller.IsPrivileged && !isOwner && !isHarmless {
+		if !caller.IsPrivileged && !isOwner(caller.UID, n, st) {
 			return gofuse.EPERM
 		}
 		if !caller.IsPrivileged {
@@ -390,7 +431,10 @@ func (f writableDirectoryFS) RemoveXAttr(_ <-chan struct{}, h *gofuse.InHeader, 
 // setACL sets a list, or removes it if acl is empty.
 func (f writableDirectoryFS) setACL(h *gofuse.InHeader, attr string, acl objstore.ACL) gofuse.Status {
 	n := f.describe(h.NodeId)
-	st := f.refresh(f.conn().Context(h), n)
+	st, err := f.settledStatus(h, n)
+	if err != nil {
+		return f.refuse(err, "setxattr", n.Key)
+	}
 	mayHaveList := !st.isKnown || st.HasServerACL || aclOf(st, attr) != ""
 	mode, isExtended := acl.Mode()
 	var c objstore.PermissionChange
@@ -404,12 +448,8 @@ func (f writableDirectoryFS) setACL(h *gofuse.InHeader, attr string, acl objstor
 	case mayHaveList:
 		c.Fields = objstore.FieldACL
 	}
-	if attr == objstore.ACLXattr && acl != "" && !f.changeMode(n, st, st.Mode&^0o777|mode, &c) {
-		in := gofuse.SetAttrIn{}
-		in.InHeader = *h
-		in.Valid = gofuse.FATTR_MODE
-		in.Mode = mode
-		return f.SetAttr(nil, &in, new(gofuse.AttrOut))
+	if attr == objstore.ACLXattr && acl != "" {
+		c = c.Then(modeChange(n, st.Mode&^0o777|mode))
 	}
 	return f.change(h, n, st, c)
 }

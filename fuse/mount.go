@@ -25,7 +25,8 @@ func (c *Config) openDevice(dir string) (fd int, err error) {
 	if c.AllowOther {
 		access += ",allow_other"
 	}
-	options := fmt.Sprintf("rootmode=40000,user_id=%d,group_id=%d,%s", os.Getuid(), os.Getgid(), access)
+	rootMode := unix.S_IFDIR | c.firstRootMode()
+	options := fmt.Sprintf("rootmode=%o,user_id=%d,group_id=%d,%s", rootMode, os.Getuid(), os.Getgid(), access)
 	flags := c.mountFlags()
 	source := mountSource(c.URI)
 	if c.Mounter == nil {
@@ -43,6 +44,15 @@ func (c *Config) openDevice(dir string) (fd int, err error) {
 		return -1, err
 	}
 	return ownDevice(dev)
+}
+
+// firstRootMode returns the permissions that the kernel's root inode has until it keeps a reply; see rootSettleTime.
+// fusermount cannot set any.
+func (c *Config) firstRootMode() uint32 {
+	if c.Directory == nil || os.Geteuid() != 0 {
+		return 0
+	}
+	return uint32(c.DirMode)
 }
 
 // HasMountSetattr reports whether the kernel has mount_setattr(2), which came with Linux 5.12.

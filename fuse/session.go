@@ -132,6 +132,9 @@ func (s *Session) Mount(dir string) error {
 	if err != nil {
 		return err
 	}
+	if s.directory != nil {
+		s.directory.root.Store(&dated[access]{value: access{mode: s.cfg.firstRootMode()}})
+	}
 	s.attach(fd, dir, "")
 	return nil
 }

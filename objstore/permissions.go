@@ -82,6 +82,9 @@ func (p Permissions) PlainMode() uint32 {
 	return p.Mode&^0o077 | group<<3 | others
 }
 
+// WithheldByDir is like [Withheld] for a directory, which also protects its files if it only denies searching.
+func WithheldByDir(mode uint32) uint32 { return Withheld(mode) | 0o011&^mode }
+
 // AllowsAll reports whether every user is known to have the wanted permissions.
 func (p Permissions) AllowsAll(want uint32) bool {
 	all := want * 0o111

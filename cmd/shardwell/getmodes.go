@@ -55,7 +55,7 @@ func withheldBy(name, version string) fs.FileMode {
 	if err != nil {
 		return all
 	}
-	withheld := fs.FileMode(objstore.Withheld(status.PlainMode()))
+	withheld := fs.FileMode(objstore.WithheldByDir(status.PlainMode())) // the copy of a file is never executable
 	if !status.IsLink {
 		return withheld
 	}

@@ -168,3 +168,33 @@ func TestVolumeShowsPrivateFilesAsPrivate(t *testing.T) {
 		}
 	}
 }
+
+// The first call on a new volume may be the stat from which cp takes the mode of its copy.
+func TestPrivateRootOfAVolumeIsPrivateAtOnce(t *testing.T) {
+	t.Parallel()
+	needMounts(t)
+	root := newSharedDirectory(t)
+	if err := errors.Join(os.Chown(root, 1234, 1234), os.Chown(root+"/closed", 1234, 1234)); err != nil {
+		t.Fatal(err)
+	}
+	cfg := testConfig(t, newOrigin(t, nil).URL())
+	cfg.OriginDirs = []string{root}
+	n := start(t, cfg)
+	for _, writable := range []string{"false", "true"} {
+		dir := mountpoint(t)
+		_, err := n.Mount(t.Context(), mount.Request{
+			URI: "file://" + root + "/closed", Dir: dir, Tenant: auth.Tenant{Name: "team"},
+			Options: map[string]string{
+				"writable": writable, "allowOther": "true", "dirMode": "0777", "uid": "0", "gid": "2000",
+			},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		const asPod = `cd "$0" && exec setpriv --reuid 1000 --regid 1000 --clear-groups sh -ec "stat -c %a .; cat file"`
+		out, err := exec.CommandContext(t.Context(), "sh", "-c", asPod, dir).CombinedOutput()
+		if err != nil || string(out) != "700\nclosed/file" {
+			t.Errorf("writable=%s: a Pod gets %q, %v", writable, out, err)
+		}
+	}
+}

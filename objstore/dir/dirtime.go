@@ -50,7 +50,7 @@ func (s *Store) headDir(ctx context.Context, dir string) (objstore.Info, error) 
 		return objstore.Info{}, fmt.Errorf("%w: not a directory", objstore.ErrNotExist)
 	}
 	info := objstore.Info{Key: dir, ETag: etagOf(stat), ModTime: stat.ModTime().UTC()}
-	info.Withheld = objstore.Withheld(uint32(stat.Mode().Perm()))
+	info.Withheld = objstore.WithheldByDir(uint32(stat.Mode().Perm()))
 	value := make([]byte, len(time.RFC3339Nano))
 	n, _ := unix.Fgetxattr(int(f.Fd()), madeXattr, value) // -1 if there is none
 	made, err := time.Parse(time.RFC3339Nano, string(value[:max(n, 0)]))

@@ -113,7 +113,7 @@ func (w *Writer) SetPermissions(_ context.Context, key string, owner uint32, cha
 	if change.Fields == 0 {
 		return nil
 	}
-	return w.withFile(key, func(f *os.File, _ location) error {
+	return w.withFileOrRoot(key, func(f *os.File) error {
 		from, err := permissionsOf(f)
 		if err != nil {
 			return err
@@ -133,6 +133,22 @@ func (w *Writer) SetPermissions(_ context.Context, key string, owner uint32, cha
 		}
 		return fmt.Errorf("%w: %w", objstore.ErrInvalid, unix.ENOTSUP)
 	})
+}
+
+// withFileOrRoot is like withFile, but opens the store's top directory for the empty key.
+func (w *Writer) withFileOrRoot(key string, use func(*os.File) error) error {
+	if key != "" {
+		return w.withFile(key, func(f *os.File, _ location) error { return use(f) })
+	}
+	root, err := w.store.root.Open(".")
+	if err == nil {
+		defer root.Close()
+		err = use(root)
+	}
+	if err != nil {
+		return fail(objstore.OpWrite, key, err)
+	}
+	return nil
 }
 
 // neededBits returns the owner's permissions without which this process could not go on using f.

@@ -67,11 +67,9 @@ func (c *Client) OpenedAt(ctx context.Context, key string) (time.Time, error) {
 	return w.OpenedAt(ctx, key)
 }
 
-// SetMode implements [objstore.Namespace.SetMode] if either mode keeps others from reading, after waiting for the
-// upload. Tools that copy files set other modes on each, and must not wait.
+// SetMode implements [objstore.Namespace.SetMode]. It waits for the upload, unless the call would change no file.
 func (c *Client) SetMode(ctx context.Context, key string, from, to uint32) error {
-	const sharedRead = 0o044
-	if from&to&sharedRead == sharedRead {
+	if (from^to)&0o777 == 0 && objstore.Withheld(to) == 0 {
 		return nil
 	}
 	w, err := c.link.writer()
