@@ -181,6 +181,11 @@ func (f writableDirectoryFS) adopt(h *gofuse.InHeader, out *gofuse.EntryOut) {
 	} else if h.Gid != st.GID {
 		change.Fields |= objstore.FieldGID
 	}
+	// A store would add the owner's permission to write. Under an inherited list, an exact mode could add readers.
+	isReadOnlyFile := !n.IsDir && n.Mode&(objstore.MayWrite<<6) == 0
+	if isReadOnlyFile && f.ShowsModes && parent.isKnown && !st.HasServerACL {
+		change = change.Then(modeChange(n, n.Mode))
+	}
 	// If the file system refuses, the node stays the daemon's.
 	if change.Fields != 0 && f.fs.ChangePermissions(h, n.ID, objstore.AnyOwner, change).Ok() {
 		st.Permissions = change.Apply(st.Permissions)
@@ -264,154 +269,6 @@ func (f writableDirectoryFS) Symlink(
 		return code
 	}
 	return f.fs.Symlink(cancel, h, target, name, out)
-}
-
-// noteMode expires the status of a node whose mode the writable file system has changed.
-func (f writableDirectoryFS) noteMode(n writable.Description, mode uint32) {
-	st, _ := f.statuses.Get(n.ID)
-	st.at = time.Time{}
-	if n.IsNew() || f.IsPending(n.Version) {
-		st.Mode = mode & 0o777
-	}
-	f.remember(n.ID, st)
-}
-
-// changeAccess carries out a chown, and a chmod if the mount shows real modes. It removes the latter from in.
-func (f writableDirectoryFS) changeAccess(in *gofuse.SetAttrIn, n writable.Description) gofuse.Status {
-	h := &in.InHeader
-	st := f.refresh(f.conn().Context(h), n)
-	var c objstore.PermissionChange
-	if uid, ok := in.GetUID(); ok && (!st.isKnown || uid != st.UID) {
-		c = c.Then(objstore.PermissionChange{Fields: objstore.FieldUID, To: objstore.Permissions{UID: uid}})
-	}
-	if gid, ok := in.GetGID(); ok && (!st.isKnown || gid != st.GID) {
-		c = c.Then(objstore.PermissionChange{Fields: objstore.FieldGID, To: objstore.Permissions{GID: gid}})
-	}
-	if !f.SetsOwners {
-		return f.ignoreOwner(in, n, st)
-	}
-	mode, hasMode := in.GetMode()
-	if hasMode && f.ShowsModes && f.changeMode(n, st, mode, &c) {
-		in.Valid &^= gofuse.FATTR_MODE
-	}
-	if c.Fields == 0 && !hasMode {
-		return gofuse.OK
-	}
-	return f.change(h, n, st, c)
-}
-
-// ignoreOwner lets a chown succeed without effect, which tar and mv need in a Pod that runs as root. They set both IDs
-// before they let the group read. The real group must not get what was meant for the other, so ignoreOwner refuses a
-// chown that would decide who reads, and withholds the group's permissions from a later chmod.
-func (f writableDirectoryFS) ignoreOwner(in *gofuse.SetAttrIn, n writable.Description, st status) gofuse.Status {
-	if gid, hasGroup := in.GetGID(); hasGroup {
-		shown := f.shownAccess(n, st, access{Owner: gofuse.Owner{Gid: f.cfg.GID}})
-		_, hasUser := in.GetUID()
-		st.hasOtherGroup = gid != shown.Gid && (!st.isKnown || gid != st.GID)
-		if st.hasOtherGroup && !isPublic(shown.mode) && (!hasUser || isForGroup(shown.mode)) {
-			return gofuse.EPERM
-		}
-		f.remember(n.ID, st)
-	}
-	if st.hasOtherGroup && in.Mode&objstore.MayRead == 0 {
-		in.Mode &^= 0o070
-	}
-	return gofuse.OK
-}
-
-// changeMode adds a chmod to c. It returns false if that would make a tool wait for the upload of each public file that
-// it copies. The mode then lasts only as long as the node.
-func (f writableDirectoryFS) changeMode(
-	n writable.Description, st status, mode uint32, c *objstore.PermissionChange,
-) bool {
-	if !n.IsDir {
-		mode &= 0o777
-	}
-	isHarmless := isPublic(mode) && isPublic(n.Mode) && (!st.isKnown || (isPublic(st.Mode) && st.ACL == ""))
-	if n.IsBehind && !n.IsNew() && isHarmless && c.Fields == 0 {
-		return false
-	}
-	*c = c.Then(objstore.PermissionChange{Fields: objstore.FieldMode, To: objstore.Permissions{Mode: mode & 0o7777}})
-	return true
-}
-
-// change applies c, which may be empty, if the caller may change the permissions of n.
-func (f writableDirectoryFS) change(
-	h *gofuse.InHeader, n writable.Description, st status, c objstore.PermissionChange,
-) gofuse.Status {
-	owner := uint32(objstore.AnyOwner)
-	if f.ChecksCallers { // the kernel may have checked the mount's owner, or that of an earlier file
-		caller, err := callerOf(h)
-		if err != nil {
-			return f.refuse(err, "setattr", n.Key)
-		}
-		isOwner := (st.isKnown && st.UID == caller.UID) || (n.Creator != 0 && n.Creator == caller.UID)
-		isHarmless := c.Fields == 0 && st.isKnown && isPublic(st.PlainMode())
-		if !caller.IsPrivileged && !isOwner && !isHarmless {
-			return gofuse.EPERM
-		}
-		if !caller.IsPrivileged {
-			owner = caller.UID
-		}
-	}
-	if c.Fields == 0 {
-		return gofuse.OK
-	}
-	code := f.fs.ChangePermissions(h, n.ID, owner, c)
-	if code.Ok() && st.isKnown {
-		st.Permissions = c.Apply(st.Permissions)
-	}
-	st.at = time.Time{}
-	f.remember(n.ID, st)
-	return code
-}
-
-func (f writableDirectoryFS) SetXAttr(
-	cancel <-chan struct{}, in *gofuse.SetXAttrIn, attr string, value []byte,
-) gofuse.Status {
-	if f.servesACL(attr) {
-		return f.setACL(&in.InHeader, attr, objstore.ACL(value))
-	}
-	if attr == writable.DiscardXattr {
-		if code := f.checkEntries(&in.InHeader, gofuse.FUSE_ROOT_ID); !code.Ok() {
-			return code
-		}
-	}
-	return f.fs.SetXAttr(cancel, in, attr, value)
-}
-
-func (f writableDirectoryFS) RemoveXAttr(_ <-chan struct{}, h *gofuse.InHeader, attr string) gofuse.Status {
-	if !f.servesACL(attr) {
-		return gofuse.ENOTSUP // after ENOSYS, the kernel would send no more
-	}
-	return f.setACL(h, attr, "")
-}
-
-// setACL sets a list, or removes it if acl is empty.
-func (f writableDirectoryFS) setACL(h *gofuse.InHeader, attr string, acl objstore.ACL) gofuse.Status {
-	n := f.describe(h.NodeId)
-	st := f.refresh(f.conn().Context(h), n)
-	mayHaveList := !st.isKnown || st.HasServerACL || aclOf(st, attr) != ""
-	mode, isExtended := acl.Mode()
-	var c objstore.PermissionChange
-	switch {
-	case attr == objstore.DefaultACLXattr && n.IsDir && (acl != "" || mayHaveList):
-		c = objstore.PermissionChange{Fields: objstore.FieldDefaultACL, To: objstore.Permissions{DefaultACL: acl}}
-	case attr == objstore.DefaultACLXattr:
-		return gofuse.OK
-	case isExtended:
-		c = objstore.PermissionChange{Fields: objstore.FieldACL, To: objstore.Permissions{ACL: acl}}
-	case mayHaveList:
-		c.Fields = objstore.FieldACL
-	}
-	if attr == objstore.ACLXattr && acl != "" && !f.changeMode(n, st, st.Mode&^0o777|mode, &c) {
-		in := gofuse.SetAttrIn{}
-		in.InHeader = *h
-		in.Valid = gofuse.FATTR_MODE
-		in.Mode = mode
-		return f.SetAttr(nil, &in, new(gofuse.AttrOut))
-	}
-	return f.change(h, n, st, c)
 }
 
 func (f writableDirectoryFS) Unlink(cancel <-chan struct{}, h *gofuse.InHeader, name string) gofuse.Status {
