@@ -65,6 +65,7 @@ func TestEveryChmodReachesTheDirectory(t *testing.T) {
 		{owner, "chmod 666 public; chmod o-w public"},
 		{people[3], "echo 2 >>public"},
 		{owner, "mkdir team; chmod 3775 team"},
+		{owner, "mkdir -m 744 listable"},
 		{owner, "rm -r open; mkdir open; chmod 744 open"},
 		{people[3], "chmod 644 public"},
 		{administrator, "mkdir unpacked; tar c src closed | tar x -C unpacked"},
@@ -101,6 +102,7 @@ func TestChmodReachesTheDirectoryUnderOtherModes(t *testing.T) {
 		{owner, "chmod go+x open closed"},
 		{people[3], "cat open/f closed/f"},
 		{owner, "chmod +x public"},
+		{owner, "mkdir -m 744 listable"},
 	})
 }
 

@@ -38,7 +38,7 @@ func (d directories) Mkdir(_ <-chan struct{}, in *gofuse.MkdirIn, name string, o
 		}
 		before := d.nodes.state(n)
 		d.setCreator(n, in.Uid, in.Mode, in.Umask)
-		if mode := d.nodes.state(n).Mode; before.Mode&^mode&0o044 != 0 { // the directory is still empty
+		if mode := d.nodes.state(n).Mode; before.isHiddenBy(mode) { // the directory is still empty
 			err = d.storeMode(ctx, before, mode)
 		}
 		if err != nil {

@@ -36,16 +36,24 @@ func (s state) chosenMode() uint32 {
 	return s.knownMode()
 }
 
+// isHiddenBy reports whether a mode keeps the group or the others from reading what they can read now. The files of a
+// directory are unreadable without the permission to search it.
+func (s state) isHiddenBy(mode uint32) bool {
+	reading := uint32(0o044)
+	if s.isDir() {
+		reading = 0o055
+	}
+	return s.knownMode()&^mode&reading != 0
+}
+
 // storeMode applies a mode to the stored form of s in a directory origin, which other users can read without a mount.
 func (c *core) storeMode(ctx context.Context, s state, mode uint32) error {
 	isStored := s.version.exists() || (s.isDir() && s.ID != gofuse.FUSE_ROOT_ID)
 	if c.cfg.Bucket.IsObjectStore() || !isStored || s.isUnlinked() || s.isLink() {
 		return nil
 	}
-	shown := s.knownMode()
-	err := c.origin.modify(func(w objstore.Namespace) error { return w.SetMode(ctx, s.key, shown, mode) })
-	hides := shown&^mode&0o044 != 0
-	if errors.Is(err, objstore.ErrPermission) && hides {
+	err := c.origin.modify(func(w objstore.Namespace) error { return w.SetMode(ctx, s.key, s.knownMode(), mode) })
+	if errors.Is(err, objstore.ErrPermission) && s.isHiddenBy(mode) {
 		return syscall.EPERM
 	}
 	if errors.Is(err, objstore.ErrPermission) || errors.Is(err, objstore.ErrNotExist) {
