@@ -55,6 +55,20 @@ func (c *core) describe(s state) Description {
 	return d
 }
 
+// A savedChange is an [objstore.PermissionChange] without lists, which has a fixed size.
+type savedChange struct {
+	Fields         objstore.PermissionFields
+	UID, GID, Mode uint32
+}
+
+func savedChangeOf(c objstore.PermissionChange) savedChange {
+	return savedChange{c.Fields, c.To.UID, c.To.GID, c.To.Mode}
+}
+
+func (s savedChange) change() objstore.PermissionChange {
+	return objstore.PermissionChange{Fields: s.Fields, To: objstore.Permissions{UID: s.UID, GID: s.GID, Mode: s.Mode}}
+}
+
 // ChangePermissions changes a file or directory, which must belong to owner at the origin; see
 // [objstore.PermissionSetter]. A new file gets the change when it is stored, except that an ACL makes the mount store
 // it now.
@@ -74,7 +88,9 @@ func (f *FS) ChangePermissions(h *gofuse.InHeader, id uint64, owner uint32, c ob
 			return err
 		}
 		if file.staged != nil && c.To.ACL == "" {
-			file.staged.Saved.Chosen = file.staged.Saved.Chosen.Then(c)
+			chosen := file.staged.Saved.Chosen.Then(c)
+			file.staged.Saved.Chosen = chosen
+			file.update(func(s *state) { s.Chosen = savedChangeOf(chosen) })
 		}
 		if c.Sets(objstore.FieldMode) {
 			file.update(func(s *state) { s.setMode(c.To.Mode) })

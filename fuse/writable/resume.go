@@ -55,6 +55,9 @@ func (f file) reopenStaged(s state) error {
 		staged.Close()
 		return err
 	}
+	if f.fs.describe(s).IsNew() {
+		staged.Saved.Chosen = s.Chosen.change()
+	}
 	f.staged = staged
 	return nil
 }

@@ -29,6 +29,8 @@ type attrs struct {
 // know it leave zeros there, so they can exchange a mount with this one. New fields go first, which
 // keeps the offsets of the others.
 type extension struct {
+	Chosen savedChange // the [objstore.Saved.Chosen] of a file that has never been stored
+
 	Holder      holderID // of the root
 	KernelLocks bool     // of the root: a daemon that leaves locks to the kernel has made the mount
 

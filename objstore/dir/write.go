@@ -349,6 +349,16 @@ func (w *Writer) MakePrivateDir(dir string) (objstore.Writer, error) {
 	return &private, ignoreExisting(w.makeDir(dir, 0o700))
 }
 
+// EnsurePrivateDir is like MakePrivateDir, but checks the directory once, and returns no writer.
+func (w *Writer) EnsurePrivateDir(dir string) error {
+	private := *w
+	private.private = true
+	if err := ignoreExisting(w.makeDir(dir, 0o700)); err != nil {
+		return err
+	}
+	return w.withFile(dir, func(f *os.File, _ location) error { return private.checkPrivate(int(f.Fd())) })
+}
+
 func (w *Writer) checkPrivate(dir int) error {
 	if !w.private {
 		return nil

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"path"
 	"slices"
 	"strings"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"github.com/shardwell/shardwell/internal/write/blobstore"
 	"github.com/shardwell/shardwell/internal/write/journal"
 	"github.com/shardwell/shardwell/objstore"
+	"github.com/shardwell/shardwell/objstore/dir"
 )
 
 const (
@@ -23,6 +25,8 @@ const (
 	copyAttempts = 3
 	// spillPrefix starts the temporary names of such files at the origin. The leader renames them in journal order.
 	spillPrefix = objstore.JournalName + "-"
+	// privateSpillDir holds those that a directory of a directory origin will protect, as the root would not.
+	privateSpillDir = spillPrefix + "private/"
 	// maxMovedObjects keeps a directory rename within the journal's limits at any key length.
 	maxMovedObjects = 1024
 	// maxAppendBytes is the file size up to which appends are recognized. It covers a TensorBoard
@@ -197,8 +201,7 @@ func (c *Client) spill(ctx context.Context, f *staging.File, key, previous strin
 	if err := errors.Join(syncErr, err); err != nil {
 		return objstore.Info{}, err
 	}
-	tempKey := c.link.Prefix + spillPrefix + rand.Text()
-	temp, err := c.putSpill(ctx, w, tempKey, key, content)
+	temp, err := c.putSpill(ctx, w, key, content)
 	if err != nil {
 		return temp, err
 	}
@@ -215,17 +218,18 @@ func (c *Client) spill(ctx context.Context, f *staging.File, key, previous strin
 	return info, err
 }
 
-// putSpill stores the content of key as tempKey. In a directory origin, it makes the file in the directory of key,
-// which determines its group and ACL.
+// putSpill stores the content of key under a temporary name. In a directory origin, it makes the file in the directory
+// of key, which determines its group and ACL.
 func (c *Client) putSpill(
-	ctx context.Context, w objstore.Publisher, tempKey, key string, content staging.Content,
+	ctx context.Context, w objstore.Publisher, key string, content staging.Content,
 ) (objstore.Info, error) {
+	name := spillPrefix + rand.Text()
 	if c.link.Bucket.IsObjectStore() {
 		w, err := c.link.keepingKey(ctx, w, key, content.Saved)
 		if err != nil {
 			return objstore.Info{}, err
 		}
-		return w.Put(ctx, tempKey, content.SectionReader, "", content.Saved)
+		return w.Put(ctx, c.link.Prefix+name, content.SectionReader, "", content.Saved)
 	}
 	token, err := w.Prepare(ctx, objstore.Upload{
 		Key: key, Size: content.Size(), TempDir: c.link.Prefix, Saved: content.Saved,
@@ -234,11 +238,26 @@ func (c *Client) putSpill(
 	if err != nil {
 		return objstore.Info{}, err
 	}
-	info, err := w.Complete(ctx, tempKey, token, "")
+	var info objstore.Info
+	spills, err := c.spillDir(w, token)
+	if err == nil {
+		info, err = w.Complete(ctx, spills+name, token, "")
+	}
 	if err != nil {
-		_ = w.Abort(ctx, tempKey, token) // AbortUploads tries again
+		_ = w.Abort(ctx, key, token) // AbortUploads tries again
 	}
 	return info, err
+}
+
+// spillDir returns a directory of a directory origin in which the file with the key prepared gains no readers.
+func (c *Client) spillDir(w objstore.Publisher, prepared string) (string, error) {
+	home, _ := path.Split(prepared)
+	files, ok := w.(*dir.Writer)
+	if !ok || home == c.link.Prefix || dir.Inspect(c.link.Bucket.Origin).IsReachableByAll(home) {
+		return c.link.Prefix, nil
+	}
+	private := c.link.Prefix + privateSpillDir
+	return private, files.EnsurePrivateDir(private)
 }
 
 // copyFrom makes src the source of op. pending is the pending operation that creates src, or nil if src is uploaded.
@@ -303,12 +322,16 @@ func (c *Client) AbortUploads(ctx context.Context, dir string, before time.Time)
 	if err != nil {
 		return err
 	}
-	return errors.Join(c.deleteSpills(ctx, w, before), w.AbortUploads(ctx, dir, before))
+	err = c.deleteSpills(ctx, w, c.link.Prefix, before)
+	if !c.link.Bucket.IsObjectStore() {
+		err = errors.Join(err, c.deleteSpills(ctx, w, c.link.Prefix+privateSpillDir, before))
+	}
+	return errors.Join(err, w.AbortUploads(ctx, dir, before))
 }
 
-// deleteSpills deletes the objects that [Client.spill] stored before a time and that no rename needs.
-func (c *Client) deleteSpills(ctx context.Context, w objstore.Publisher, before time.Time) error {
-	spills := c.link.Prefix + spillPrefix
+// deleteSpills deletes the objects that [Client.spill] stored in dir before a time and that no rename needs.
+func (c *Client) deleteSpills(ctx context.Context, w objstore.Publisher, dir string, before time.Time) error {
+	spills := dir + spillPrefix
 	page, err := c.link.list(ctx, objstore.ListRequest{Prefix: spills, Delimiter: "/"})
 	unused := slices.DeleteFunc(page.Objects, func(info objstore.Info) bool {
 		return !strings.HasPrefix(info.Key, spills) || info.ModTime.IsZero() || !info.ModTime.Before(before)
