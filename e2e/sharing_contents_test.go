@@ -107,10 +107,13 @@ func testKilledWriterHadFinished(w writeTest) {
 
 func testFollowerLearnsOfGrowth(w writeTest) {
 	w.save(w.a+"log", "1\n")
+	w.save(w.a+"script", "a\nb\n")
 	follower := w.console(w.b)
 	follower.do(`import signal, time; signal.alarm(30); log = open("log", "rb", 0); assert log.read() == b"1\n"`)
-	w.ok(w.shell("echo 2 >>log"))
+	follower.do(`import os; script = open("script", "rb", 0); assert script.read(2) == b"a\n"`)
+	w.ok(w.shell("sed -i s/a/longer/ script && echo 2 >>log"))
 	follower.expect("ESTALE", `while not log.read(1): time.sleep(0.05)`)
+	follower.do(`time.sleep(1); assert os.fstat(script.fileno()).st_size == 4 and script.read() == b"b\n"`)
 }
 
 // GCS and R2 take one change a second for a name, and answer the others with status 429.

@@ -1,9 +1,11 @@
 package writable
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"strconv"
 	"strings"
@@ -12,6 +14,7 @@ import (
 	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 
 	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // attributes serves the requests that read or set attributes.
@@ -131,13 +134,45 @@ func (a attributes) GetAttr(_ <-chan struct{}, in *gofuse.GetAttrIn, out *gofuse
 		ctx, done := context.WithTimeout(a.cfg.Context(&in.InHeader), time.Second) // cached data outlasts an outage
 		defer done()
 		found, err := a.objects.findObject(ctx, a.nodes.state(n).key)
-		if err == nil && found.Size > a.nodes.state(n).Size {
+		if err == nil && a.continues(ctx, a.nodes.state(n).info(), found.Info) {
 			return stale
 		}
 		n.polledAt.Store(time.Now().UnixNano())
 	}
 	a.setAttr(a.nodes.state(n), &out.Attr)
 	return gofuse.OK
+}
+
+// comparedBytes is how much of its end a file must share with a larger version for that to count as an append.
+const comparedBytes = 64 << 10
+
+// continues reports whether the version next was made by appending to old. A program whose file was replaced in another
+// way goes on reading the old version, as on a disk.
+func (a attributes) continues(ctx context.Context, old, next objstore.Info) bool {
+	if next.Size <= old.Size || old.Size == 0 {
+		return next.Size > old.Size
+	}
+	off := max(0, old.Size-comparedBytes)
+	after, err := a.readVersion(ctx, next, off, old.Size)
+	if err != nil {
+		return false // the next poll tries again
+	}
+	before, err := a.readVersion(ctx, old, off, old.Size)
+	return errors.Is(err, objstore.ErrChanged) || (err == nil && bytes.Equal(before, after))
+}
+
+// readVersion returns the bytes from off to end of a stored version.
+func (a attributes) readVersion(ctx context.Context, info objstore.Info, off, end int64) ([]byte, error) {
+	sources, err := a.cfg.writeBehind().Locate(ctx, info)
+	if err != nil || len(sources) == 0 {
+		return nil, cmp.Or(err, objstore.ErrChanged)
+	}
+	reader, err := a.cfg.Open(info.Key, sources[0])
+	if err != nil {
+		return nil, err
+	}
+	defer reader.Close()
+	return reader.Read(ctx, off, int(end-off), func(n int) ([]byte, error) { return make([]byte, n), nil })
 }
 
 // StatFs reports ample free space, because a bucket has no capacity.
