@@ -25,7 +25,7 @@ type mountReport struct {
 		Bottleneck, Reason, Advice         string
 		Bytes                              map[string]int64
 		ReadBytes, SavedBytes, OriginBytes int64
-		CachedOpens                        int64
+		CachedOpens, EstimatedBytes        int64
 	}
 }
 
@@ -164,7 +164,7 @@ func TestStatusShowsWhatTheOriginSent(t *testing.T) {
 	}
 }
 
-// Every file of an epoch is accounted for once: by its bytes if the daemon serves it, and otherwise as an open.
+// Every file of an epoch is accounted for once: by its bytes if the daemon serves it, and otherwise as an estimate.
 func TestStatusAccountsForEveryEpoch(t *testing.T) {
 	const password = "a-password-for-metrics"
 	passwordFile := filepath.Join(t.TempDir(), "password")
@@ -179,9 +179,9 @@ func TestStatusAccountsForEveryEpoch(t *testing.T) {
 		for epoch := range int64(2) {
 			must(t, readAll(map[int]string{0: dir}, prefix, objects))
 			r := awaitReport(t, c, dir, fmt.Sprint("epoch ", epoch, " is counted"), func(r mountReport) bool {
-				return r.Total.ReadBytes+r.Total.CachedOpens*size == (epoch+1)*files*size
+				return r.Total.ReadBytes == (epoch+1)*files*size
 			})
-			if r.Total.Bytes["origin"] != files*size || r.Total.SavedBytes != (epoch*files-r.Total.CachedOpens)*size {
+			if r.Total.Bytes["origin"] != files*size || r.Total.SavedBytes != epoch*files*size {
 				t.Errorf("%s after epoch %d: %+v", prefix, epoch, r.Total)
 			}
 		}

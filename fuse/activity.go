@@ -9,6 +9,7 @@ import (
 
 	"github.com/shardwell/shardwell/base/activity"
 	"github.com/shardwell/shardwell/fuse/kernel"
+	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
@@ -116,13 +117,47 @@ type PassthroughCounter interface {
 	CountPassthrough(t *activity.Trace)
 }
 
-// countPassthrough accounts for a handle whose reads the daemon will not see.
-func (t *handleTable) countPassthrough(ctx context.Context, h *handle) {
+// EstimateReads returns how many bytes programs have probably read without the daemon; see [process.ReadMeter]. Call it
+// several times a second.
+func (s *Session) EstimateReads() int64 {
+	s.reads.handles.meter.Estimate()
+	return s.stats.estimatedBytes.Load()
+}
+
+// addEstimate records reads that the daemon has not seen. Blocks that were fetched for them count for their source.
+func (s *Stats) addEstimate(from activity.Source, bytes int64) {
+	if from == activity.FromPassthrough || from == activity.FromPageCache {
+		s.estimatedBytes.Add(bytes)
+	} else {
+		s.Bytes[from].Add(bytes)
+	}
+}
+
+// countOpen accounts for a new handle, whose reads the daemon may not see. reader is nil if the process is unknown.
+func (t *handleTable) countOpen(h *handle, reader *process.Reader) {
+	h.estimate.Reader = reader
 	counter, ok := h.file.(PassthroughCounter)
 	if ok && h.Backing != 0 && !h.Direct {
-		t.stats.CachedOpens.Add(1)
-		counter.CountPassthrough(activity.From(ctx))
+		h.estimate.Passthrough = t.countPassthrough(counter, reader != nil)
+	} else {
+		h.estimate.Buffered = h.object.Size
 	}
+	t.meter.Open(&h.estimate)
+}
+
+// countPassthrough counts an open with passthrough, and returns the file's size by source. Without an estimate, the
+// blocks that were fetched for the open count as read.
+func (t *handleTable) countPassthrough(counter PassthroughCounter, isEstimated bool) (size process.Amounts) {
+	var sources activity.Trace
+	counter.CountPassthrough(&sources)
+	t.stats.CachedOpens.Add(1)
+	for from := range activity.NumSources {
+		size[from] = sources.Bytes(from)
+		if from == activity.FromPassthrough || !isEstimated {
+			t.stats.Bytes[from].Add(size[from])
+		}
+	}
+	return size
 }
 
 // A pageCacheUse infers that the kernel served a handle from its page cache: the handle was closed without
@@ -138,9 +173,10 @@ func (u *pageCacheUse) noteRead() {
 	}
 }
 
-// countPageCache accounts for a handle that is being closed.
-func (t *handleTable) countPageCache(h *handle) {
+// countClose accounts for a handle that is being closed.
+func (t *handleTable) countClose(h *handle) {
 	use := &h.pageCache
+	t.meter.Close(&h.estimate, use.read.Load())
 	if h.Backing == 0 && !use.read.Load() && (h.object.Size <= objstore.SmallObjectBytes || use.onDisk.Load()) {
 		t.stats.CachedOpens.Add(1)
 		t.stats.Bytes[activity.FromPageCache].Add(h.object.Size)

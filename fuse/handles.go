@@ -15,6 +15,7 @@ import (
 	"github.com/shardwell/shardwell/fuse/handover"
 	"github.com/shardwell/shardwell/fuse/kernel"
 	"github.com/shardwell/shardwell/fuse/prefetch"
+	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/fuse/tree"
 	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/objstore/chunk"
@@ -34,6 +35,7 @@ type handle struct {
 
 	sizes     atomic.Pointer[readSizes] // nil if the reads say nothing about direct I/O
 	pageCache pageCacheUse
+	estimate  process.OpenFile
 
 	// isCurrent reports whether object still holds the content of the file, even if their keys differ. It is set only
 	// on a writable mount, and only if there is an object.
@@ -103,6 +105,7 @@ type handleTable struct {
 	prefetch prefetch.Group
 	memory   *budget.Account // handleBytes for each entry of byFH
 	held     *heldObjects
+	meter    *process.ReadMeter
 
 	mu        sync.Mutex // an open may hold it while it waits for a disk
 	byRequest map[openKey]*handle
@@ -122,6 +125,7 @@ func newHandleTable(cfg *Config, g *budget.Group, conn *kernel.Conn, stats *Stat
 		},
 		memory:    g.Account(budget.Memory),
 		held:      newHeldObjects(g),
+		meter:     process.NewReadMeter(stats.addEstimate),
 		byFH:      make(map[uint64]*handle),
 		byRequest: make(map[openKey]*handle),
 		inodes:    make(map[uint64]inode),
@@ -197,7 +201,8 @@ func (t *handleTable) load(h *handle) error {
 
 // tryOpen creates a handle for a small file without blocking, or returns nil.
 func (t *handleTable) tryOpen(in *gofuse.InHeader, obj chunk.Object) *handle {
-	if obj.Size > maxSmallFileBytes || !t.mu.TryLock() { // the holder may be waiting for a disk
+	reader, isKnown := t.meter.Known(in.Pid)
+	if obj.Size > maxSmallFileBytes || !isKnown || !t.mu.TryLock() { // the holder may be waiting for a disk
 		return nil
 	}
 	defer t.mu.Unlock()
@@ -215,6 +220,7 @@ func (t *handleTable) tryOpen(in *gofuse.InHeader, obj chunk.Object) *handle {
 		return nil
 	}
 	t.stats.Passthrough[PassthroughSmall].Add(1)
+	t.countOpen(h, reader)
 	return h
 }
 
@@ -233,7 +239,7 @@ func (t *handleTable) tryRelease(fh uint64) bool {
 		return false
 	}
 	t.remove(fh)
-	t.countPageCache(h)
+	t.countClose(h)
 	t.stats.OpenFiles.Add(-1)
 	return true
 }
@@ -255,7 +261,7 @@ func (t *handleTable) open(ctx context.Context, h *handle) error {
 		t.release(h.FH)
 		return err
 	}
-	t.countPassthrough(ctx, h)
+	t.countOpen(h, t.meter.Follow(h.thread))
 	return nil
 }
 
@@ -325,7 +331,7 @@ func (t *handleTable) release(fh uint64) {
 		return
 	}
 	h.close()
-	t.countPageCache(h)
+	t.countClose(h)
 	t.stats.OpenFiles.Add(-1)
 }
 

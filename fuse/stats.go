@@ -46,4 +46,6 @@ type Stats struct {
 	OpenBacking atomic.Int64 // files registered for passthrough
 	Entries     atomic.Int64 // records in the directory log
 	NextFiles   atomic.Int64 // files prefetched before they were opened
+
+	estimatedBytes atomic.Int64 // see [Session.EstimateReads]
 }

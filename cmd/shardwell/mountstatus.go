@@ -125,16 +125,26 @@ func formatReport(dir string, r *report.MountStatus) string {
 	read := maps.Clone(p.GetBytes())
 	delete(read, activity.FromPassthrough.String())
 	delete(read, activity.FromPageCache.String())
+	about := ""
+	if p.GetEstimatedBytes() > 0 {
+		read["kernel"] = p.EstimatedBytes
+		about = "about "
+	}
 	line("Read from", "%s", largestFirst(read, size))
 	if p.GetReadBytes() > 0 || p.GetOriginBytes() > 0 || p.GetCachedOpens() > 0 {
 		line("Origin sent", "%s for this mount, including what was fetched ahead", size(p.OriginBytes))
 	}
 	if p.GetReadBytes() > 0 {
-		line("Hit ratio", "%.0f%% of %s", 100*p.HitRatio, size(p.ReadBytes))
+		line("Hit ratio", "%s%.0f%% of %s, which saved %s", about, 100*p.HitRatio, size(p.ReadBytes), size(p.SavedBytes))
 	}
 	if p.GetCachedOpens() > 0 {
-		line("Passthrough", "the kernel served %d of %s from this node's cache; those reads are not counted",
-			p.CachedOpens, count(max(p.Opens, p.CachedOpens), "open")) // the page cache's are counted at close
+		opens := max(p.Opens, p.CachedOpens) // the page cache's are counted at close
+		treatment := "estimated"
+		if p.EstimatedBytes == 0 {
+			treatment = "not counted"
+		}
+		line("Passthrough", "the kernel served %d of %s from this node's cache; those reads are %s",
+			p.CachedOpens, count(opens, "open"), treatment)
 	}
 	if p.GetOpens() > 0 && len(p.OriginRequests) > 0 {
 		line("Requests", "%s to the origin for %s", formatRequests(p), count(p.Opens, "open"))

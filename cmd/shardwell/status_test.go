@@ -100,7 +100,7 @@ func TestMountStatusBeginsWithTheVerdict(t *testing.T) {
 		Reason: "processes waited", Advice: "warm", WaitSeconds: map[string]float64{"cpu": 1, "disk": 0.01, "origin": 9},
 		Bytes: map[string]int64{"origin": 3 << 20, "peer": 1 << 20, "passthrough": 1 << 30, "disk": 0},
 		Opens: 9, CachedOpens: 8,
-		ReadBytes: 4 << 20, OriginBytes: 3 << 20, HitRatio: 0.25,
+		ReadBytes: 4 << 20, OriginBytes: 3 << 20, HitRatio: 0.25, SavedBytes: 1 << 20,
 	}})
 	want := `Last minute: processes waited
 Change:      warm
@@ -109,7 +109,7 @@ Mount:       s3://b/ on /data
 Waited for:  origin 9.0s, cpu 1.0s
 Read from:   origin 3.0 MiB, peer 1.0 MiB
 Origin sent: 3.0 MiB for this mount, including what was fetched ahead
-Hit ratio:   25% of 4.0 MiB
+Hit ratio:   25% of 4.0 MiB, which saved 1.0 MiB
 Passthrough: the kernel served 8 of 9 opens from this node's cache; those reads are not counted
 `
 	if got != want {

@@ -52,8 +52,8 @@ func compareSavings(s *site) (repair func()) {
 		want := max(0, read-sent()) / read
 		for view, got := range map[string]float64{
 			"the savings in the status":         statusSaved / read,
-			"the console's savings":             s.number(s.find(`saved</dt><dd>(.*?)<`, page)) / read,
-			"the console's hit ratio":           s.number(s.find(`Hit ratio</dt><dd>(.*?)%`, page)) / 100,
+			"the console's savings":             s.number(s.find(`saved</dt><dd>(?:≈ )?(.*?)<`, page)) / read,
+			"the console's hit ratio":           s.number(s.find(`Hit ratio</dt><dd>(?:≈ )?(.*?)%`, page)) / 100,
 			"the dashboard's savings":           s.number(panels["Origin bytes saved"]) / read,
 			"the dashboard's hit ratio":         s.number(panels["Hit ratio"]),
 			"the dashboard's hit ratio per job": s.number(panels["Lowest hit ratios"]),
@@ -80,14 +80,13 @@ func loadOnShortLivedMounts(s *site) (repair func()) {
 	s.awaitScrapes()
 	s.awaitScrapes()
 	panels, _ := s.queryDashboard(time.Hour) // the panels for single jobs can miss such mounts
-	measured := s.number(panels["Origin bytes saved"])
-	opened := s.number(panels["Opened with passthrough"])
+	saved := s.number(panels["Origin bytes saved"])
+	estimated := s.number(panels["Estimated reads"])
 	want := float64(int64(len(s.Nodes)*loads*size) - s.Origin.Requests().Of(origin.OpGet).Bytes())
-	s.t.Logf("saved %.0f MiB, and opened %.0f MiB with passthrough; by the origin's count %.0f MiB in all",
-		measured/(1<<20), opened/(1<<20), want/(1<<20))
-	// Each file has one owner, so at least one of the later nodes gets it from a peer. Prometheus extrapolates by
-	// one scrape, which is up to a tenth of this drill.
-	if measured < 0.9*size || opened == 0 || math.Abs(measured+opened-want) > 0.15*want {
+	s.t.Logf("saved %.0f MiB, with %.0f MiB of estimated reads; by the origin's count %.0f MiB",
+		saved/(1<<20), estimated/(1<<20), want/(1<<20))
+	// Prometheus extrapolates by one scrape, which is up to a tenth of this drill.
+	if estimated == 0 || math.Abs(saved-want) > 0.15*want {
 		s.t.Error("the dashboard is wrong")
 	}
 	return noRepair

@@ -49,7 +49,7 @@ func (x *Rates) Add(other *Rates, factor float64) {
 func (x *Rates) fields() []*int64 {
 	return []*int64{
 		&x.Origin, &x.Peers, &x.Read, &x.Local, &x.Missed, &x.ActiveMillis, &x.WaitedMillis, &x.CrossZone,
-		&x.CachedOpensPerHour, &x.OriginForMounts,
+		&x.CachedOpensPerHour, &x.OriginForMounts, &x.Estimated,
 	}
 }
 

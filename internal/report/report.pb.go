@@ -547,7 +547,7 @@ type Rates struct {
 	state              protoimpl.MessageState `protogen:"open.v1"`
 	Origin             int64                  `protobuf:"varint,1,opt,name=origin,proto3" json:"origin,omitempty"`                                                       // bytes downloaded, including prefetching and warm-ups
 	Peers              int64                  `protobuf:"varint,2,opt,name=peers,proto3" json:"peers,omitempty"`                                                         // the same from other nodes
-	Read               int64                  `protobuf:"varint,3,opt,name=read,proto3" json:"read,omitempty"`                                                           // bytes that mounts returned to programs, without the files that the kernel served
+	Read               int64                  `protobuf:"varint,3,opt,name=read,proto3" json:"read,omitempty"`                                                           // bytes that mounts returned to programs, including estimated
 	Local              int64                  `protobuf:"varint,4,opt,name=local,proto3" json:"local,omitempty"`                                                         // the part of read from this node's cache
 	Missed             int64                  `protobuf:"varint,5,opt,name=missed,proto3" json:"missed,omitempty"`                                                       // the part of read from the origin
 	ActiveMillis       int64                  `protobuf:"varint,6,opt,name=active_millis,json=activeMillis,proto3" json:"active_millis,omitempty"`                       // in which mounts were in use
@@ -555,6 +555,7 @@ type Rates struct {
 	CrossZone          int64                  `protobuf:"varint,8,opt,name=cross_zone,json=crossZone,proto3" json:"cross_zone,omitempty"`                                // see Bytes
 	CachedOpensPerHour int64                  `protobuf:"varint,9,opt,name=cached_opens_per_hour,json=cachedOpensPerHour,proto3" json:"cached_opens_per_hour,omitempty"` // see Period.cached_opens; per hour, so that slow rates do not round to zero
 	OriginForMounts    int64                  `protobuf:"varint,10,opt,name=origin_for_mounts,json=originForMounts,proto3" json:"origin_for_mounts,omitempty"`           // bytes that any node downloaded for this node's mounts
+	Estimated          int64                  `protobuf:"varint,11,opt,name=estimated,proto3" json:"estimated,omitempty"`                                                // the part of read that the kernel served; see Period.estimated_bytes
 	unknownFields      protoimpl.UnknownFields
 	sizeCache          protoimpl.SizeCache
 }
@@ -655,6 +656,13 @@ func (x *Rates) GetCachedOpensPerHour() int64 {
 func (x *Rates) GetOriginForMounts() int64 {
 	if x != nil {
 		return x.OriginForMounts
+	}
+	return 0
+}
+
+func (x *Rates) GetEstimated() int64 {
+	if x != nil {
+		return x.Estimated
 	}
 	return 0
 }
@@ -2403,23 +2411,24 @@ func (x *Upload) GetError() string {
 
 // A Period holds the figures of a mount for a span of time.
 type Period struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Bottleneck    string                 `protobuf:"bytes,1,opt,name=bottleneck,proto3" json:"bottleneck,omitempty"` // origin, peers, disk, cpu, loader or idle
-	Reason        string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`         // how long the processes waited and for what, for people
-	Advice        string                 `protobuf:"bytes,3,opt,name=advice,proto3" json:"advice,omitempty"`         // what to change, for people; empty if the cause is uncertain
-	Seconds       float64                `protobuf:"fixed64,4,opt,name=seconds,proto3" json:"seconds,omitempty"`
-	ActiveSeconds float64                `protobuf:"fixed64,5,opt,name=active_seconds,json=activeSeconds,proto3" json:"active_seconds,omitempty"`
-	WaitSeconds   map[string]float64     `protobuf:"bytes,6,rep,name=wait_seconds,json=waitSeconds,proto3" json:"wait_seconds,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"fixed64,2,opt,name=value"` // of the average process, by cause
-	WaitShare     float64                `protobuf:"fixed64,7,opt,name=wait_share,json=waitShare,proto3" json:"wait_share,omitempty"`                                                                                 // their sum, as a fraction of active_seconds
-	Bytes         map[string]int64       `protobuf:"bytes,8,rep,name=bytes,proto3" json:"bytes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`                                 // by source; passthrough and page_cache are the sizes of the files of cached_opens
-	ReadBytes     int64                  `protobuf:"varint,9,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`                                                                                  // from the other sources
-	SavedBytes    int64                  `protobuf:"varint,10,opt,name=saved_bytes,json=savedBytes,proto3" json:"saved_bytes,omitempty"`                                                                              // read_bytes less what the origin sent for them or ahead of them, at least 0
-	HitRatio      float64                `protobuf:"fixed64,11,opt,name=hit_ratio,json=hitRatio,proto3" json:"hit_ratio,omitempty"`                                                                                   // saved_bytes / read_bytes, or 0
-	WrittenBytes  int64                  `protobuf:"varint,12,opt,name=written_bytes,json=writtenBytes,proto3" json:"written_bytes,omitempty"`
-	Opens         int64                  `protobuf:"varint,13,opt,name=opens,proto3" json:"opens,omitempty"`
-	CachedOpens   int64                  `protobuf:"varint,20,opt,name=cached_opens,json=cachedOpens,proto3" json:"cached_opens,omitempty"` // the part of opens that the kernel served by passthrough or from its page cache
-	Reads         int64                  `protobuf:"varint,14,opt,name=reads,proto3" json:"reads,omitempty"`
-	Errors        int64                  `protobuf:"varint,15,opt,name=errors,proto3" json:"errors,omitempty"`
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Bottleneck     string                 `protobuf:"bytes,1,opt,name=bottleneck,proto3" json:"bottleneck,omitempty"` // origin, peers, disk, cpu, loader or idle
+	Reason         string                 `protobuf:"bytes,2,opt,name=reason,proto3" json:"reason,omitempty"`         // how long the processes waited and for what, for people
+	Advice         string                 `protobuf:"bytes,3,opt,name=advice,proto3" json:"advice,omitempty"`         // what to change, for people; empty if the cause is uncertain
+	Seconds        float64                `protobuf:"fixed64,4,opt,name=seconds,proto3" json:"seconds,omitempty"`
+	ActiveSeconds  float64                `protobuf:"fixed64,5,opt,name=active_seconds,json=activeSeconds,proto3" json:"active_seconds,omitempty"`
+	WaitSeconds    map[string]float64     `protobuf:"bytes,6,rep,name=wait_seconds,json=waitSeconds,proto3" json:"wait_seconds,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"fixed64,2,opt,name=value"` // of the average process, by cause
+	WaitShare      float64                `protobuf:"fixed64,7,opt,name=wait_share,json=waitShare,proto3" json:"wait_share,omitempty"`                                                                                 // their sum, as a fraction of active_seconds
+	Bytes          map[string]int64       `protobuf:"bytes,8,rep,name=bytes,proto3" json:"bytes,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`                                 // by source; passthrough and page_cache are the sizes of the files of cached_opens
+	ReadBytes      int64                  `protobuf:"varint,9,opt,name=read_bytes,json=readBytes,proto3" json:"read_bytes,omitempty"`                                                                                  // from the other sources, plus estimated_bytes
+	EstimatedBytes int64                  `protobuf:"varint,25,opt,name=estimated_bytes,json=estimatedBytes,proto3" json:"estimated_bytes,omitempty"`                                                                  // what programs have probably read from the kernel without the daemon
+	SavedBytes     int64                  `protobuf:"varint,10,opt,name=saved_bytes,json=savedBytes,proto3" json:"saved_bytes,omitempty"`                                                                              // read_bytes less what the origin sent for them or ahead of them, at least 0
+	HitRatio       float64                `protobuf:"fixed64,11,opt,name=hit_ratio,json=hitRatio,proto3" json:"hit_ratio,omitempty"`                                                                                   // saved_bytes / read_bytes, or 0
+	WrittenBytes   int64                  `protobuf:"varint,12,opt,name=written_bytes,json=writtenBytes,proto3" json:"written_bytes,omitempty"`
+	Opens          int64                  `protobuf:"varint,13,opt,name=opens,proto3" json:"opens,omitempty"`
+	CachedOpens    int64                  `protobuf:"varint,20,opt,name=cached_opens,json=cachedOpens,proto3" json:"cached_opens,omitempty"` // the part of opens that the kernel served by passthrough or from its page cache
+	Reads          int64                  `protobuf:"varint,14,opt,name=reads,proto3" json:"reads,omitempty"`
+	Errors         int64                  `protobuf:"varint,15,opt,name=errors,proto3" json:"errors,omitempty"`
 	// Quantiles of the duration of a read, rounded up to a power of two microseconds.
 	ReadMedianSeconds float64          `protobuf:"fixed64,16,opt,name=read_median_seconds,json=readMedianSeconds,proto3" json:"read_median_seconds,omitempty"`
 	ReadP99Seconds    float64          `protobuf:"fixed64,17,opt,name=read_p99_seconds,json=readP99Seconds,proto3" json:"read_p99_seconds,omitempty"`
@@ -2518,6 +2527,13 @@ func (x *Period) GetBytes() map[string]int64 {
 func (x *Period) GetReadBytes() int64 {
 	if x != nil {
 		return x.ReadBytes
+	}
+	return 0
+}
+
+func (x *Period) GetEstimatedBytes() int64 {
+	if x != nil {
+		return x.EstimatedBytes
 	}
 	return 0
 }
@@ -2774,7 +2790,7 @@ const file_internal_report_report_proto_rawDesc = "" +
 	"inProgress\x12!\n" +
 	"\fstaged_bytes\x18\x02 \x01(\x03R\vstagedBytes\x12\x16\n" +
 	"\x06stored\x18\x03 \x01(\x03R\x06stored\x12\x16\n" +
-	"\x06failed\x18\x04 \x01(\x03R\x06failed\"\xbf\x02\n" +
+	"\x06failed\x18\x04 \x01(\x03R\x06failed\"\xdd\x02\n" +
 	"\x05Rates\x12\x16\n" +
 	"\x06origin\x18\x01 \x01(\x03R\x06origin\x12\x14\n" +
 	"\x05peers\x18\x02 \x01(\x03R\x05peers\x12\x12\n" +
@@ -2787,7 +2803,8 @@ const file_internal_report_report_proto_rawDesc = "" +
 	"cross_zone\x18\b \x01(\x03R\tcrossZone\x121\n" +
 	"\x15cached_opens_per_hour\x18\t \x01(\x03R\x12cachedOpensPerHour\x12*\n" +
 	"\x11origin_for_mounts\x18\n" +
-	" \x01(\x03R\x0foriginForMounts\"\x96\x01\n" +
+	" \x01(\x03R\x0foriginForMounts\x12\x1c\n" +
+	"\testimated\x18\v \x01(\x03R\testimated\"\x96\x01\n" +
 	"\x05Event\x12\x18\n" +
 	"\amessage\x18\x01 \x01(\tR\amessage\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x18\n" +
@@ -2958,7 +2975,7 @@ const file_internal_report_report_proto_rawDesc = "" +
 	"\x05bytes\x18\x02 \x01(\x03R\x05bytes\x12\x1f\n" +
 	"\vage_seconds\x18\x03 \x01(\x01R\n" +
 	"ageSeconds\x12\x14\n" +
-	"\x05error\x18\x04 \x01(\tR\x05error\"\xc4\a\n" +
+	"\x05error\x18\x04 \x01(\tR\x05error\"\xed\a\n" +
 	"\x06Period\x12\x1e\n" +
 	"\n" +
 	"bottleneck\x18\x01 \x01(\tR\n" +
@@ -2972,7 +2989,8 @@ const file_internal_report_report_proto_rawDesc = "" +
 	"wait_share\x18\a \x01(\x01R\twaitShare\x12<\n" +
 	"\x05bytes\x18\b \x03(\v2&.shardwell.report.v1.Period.BytesEntryR\x05bytes\x12\x1d\n" +
 	"\n" +
-	"read_bytes\x18\t \x01(\x03R\treadBytes\x12\x1f\n" +
+	"read_bytes\x18\t \x01(\x03R\treadBytes\x12'\n" +
+	"\x0festimated_bytes\x18\x19 \x01(\x03R\x0eestimatedBytes\x12\x1f\n" +
 	"\vsaved_bytes\x18\n" +
 	" \x01(\x03R\n" +
 	"savedBytes\x12\x1b\n" +

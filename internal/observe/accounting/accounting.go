@@ -50,6 +50,7 @@ const OtherDataset = "other"
 type Session interface {
 	Sample() fuse.Sample
 	Requests() *kernel.RequestStats
+	EstimateReads() int64
 }
 
 // A Mount describes a mount whose activity a [Ledger] records.
@@ -82,6 +83,7 @@ type meter struct {
 	started   time.Time
 	snapshots []snapshot // the first is the start of the recent period
 
+	estimated int64    // the latest result of Session.EstimateReads
 	lastMiss  snapshot // when the mount last read from the origin or waited for it
 	seenBytes int64    // Counters.maxReadBytes at the latest noteReads
 	onlyHits  bool
@@ -98,8 +100,12 @@ type snapshot struct {
 func (m *meter) counters() Counters {
 	c := Counters{Active: m.active, Waited: m.waited, Drive: m.driveWaits, lastFault: m.lastFault()}
 	c.load(m.Session.Requests())
+	c.EstimatedBytes = m.estimated
 	return c
 }
+
+// estimate brings the figures of the reads that the daemon does not see up to date.
+func (m *meter) estimate() { m.estimated = m.Session.EstimateReads() }
 
 // noteReads updates m.onlyHits, which suppresses the advice to warm the cache. It sets the flag once reads
 // have only hit the cache for maxPause, or for half as many bytes as were read before the last miss. An
@@ -173,6 +179,7 @@ func (l *Ledger) sample(t tick) {
 	for _, m := range l.meters {
 		before := m.waited[activity.Disk]
 		m.add(t, m.Session.Sample())
+		m.estimate()
 		m.noteDrive(drive, m.waited[activity.Disk]-before, t.elapsed)
 		m.noteReads(t.now)
 		if t.now.Sub(m.snapshots[len(m.snapshots)-1].at) >= snapshotInterval {
@@ -207,6 +214,7 @@ func (l *Ledger) update(now time.Time) {
 		if current[session] {
 			continue
 		}
+		m.estimate()
 		final := m.counters()
 		l.ended.add(final, 1)
 		m.group.add(final, 1)
@@ -262,6 +270,7 @@ func (l *Ledger) Report(session Session) (*report.MountStatus, bool) {
 		l.mu.Unlock()
 		return nil, false
 	}
+	m.estimate()
 	recent, length := m.since(now.Add(-window))
 	m.noteReads(now)
 	c := m.Conditions()
@@ -304,6 +313,7 @@ func (l *Ledger) Groups() []Group {
 		sums[labels] = *g
 	}
 	for _, m := range l.meters {
+		m.estimate()
 		sum := sums[m.group.Labels]
 		sum.add(m.counters(), 1)
 		sum.UploadBytes = max(sum.UploadBytes, m.Conditions().Upload.GetBytes()) // mounts of a prefix share a backlog

@@ -67,6 +67,7 @@ type fakeSession struct {
 }
 
 func (f *fakeSession) Requests() *kernel.RequestStats { return &f.stats }
+func (f *fakeSession) EstimateReads() int64           { return 0 }
 
 func (f *fakeSession) inspect(thread uint32) (threadState, bool) {
 	state, ok := f.threads[thread]
@@ -166,6 +167,7 @@ type scriptedSession struct {
 
 func (s *scriptedSession) Sample() fuse.Sample            { return s.sample }
 func (s *scriptedSession) Requests() *kernel.RequestStats { return &s.stats }
+func (s *scriptedSession) EstimateReads() int64           { return 0 }
 
 // waitingFor returns a sample in which an invisible thread waits.
 func waitingFor(cause activity.Cause) fuse.Sample {

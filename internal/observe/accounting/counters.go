@@ -19,6 +19,8 @@ type Counters struct {
 	Bytes                                    [activity.NumSources]int64
 	WrittenBytes, OpenedBytes, Opens, Errors int64
 	CachedOpens                              int64 // the Opens whose data the kernel served itself
+	// EstimatedBytes is how much programs have probably read from the kernel without the daemon.
+	EstimatedBytes int64
 	// OriginBytes counts the bytes that the origin has sent to any node for these mounts. DownloadedBytes is the part
 	// of OriginBytes that was downloaded speculatively.
 	OriginBytes, DownloadedBytes int64
@@ -66,6 +68,7 @@ func (c *Counters) add(other Counters, sign int64) {
 	c.Drive.Waited += time.Duration(sign) * other.Drive.Waited
 	c.Drive.Elapsed += time.Duration(sign) * other.Drive.Elapsed
 	c.Drive.Bytes += sign * other.Drive.Bytes
+	c.EstimatedBytes += sign * other.EstimatedBytes
 	c.WrittenBytes += sign * other.WrittenBytes
 	c.OriginBytes += sign * other.OriginBytes
 	c.DownloadedBytes += sign * other.DownloadedBytes
@@ -91,13 +94,15 @@ func (c *Counters) ReadCount() (n int64) {
 	return n
 }
 
-// ReadBytes returns the number of bytes that the daemon has delivered to programs. It omits files that the kernel
-// served directly, because the daemon cannot tell how much of such a file was read.
-func (c *Counters) ReadBytes() int64 {
+// ReadBytes returns the number of bytes that programs have read, including EstimatedBytes.
+func (c *Counters) ReadBytes() int64 { return c.servedBytes() + c.EstimatedBytes }
+
+// servedBytes returns the number of bytes that the daemon has delivered or fetched for programs' reads.
+func (c *Counters) servedBytes() int64 {
 	return c.maxReadBytes() - c.Bytes[activity.FromPassthrough] - c.Bytes[activity.FromPageCache]
 }
 
-// maxReadBytes returns ReadBytes plus the size of the file for each open that the kernel served.
+// maxReadBytes returns servedBytes plus the size of the file for each open that the kernel served.
 func (c *Counters) maxReadBytes() (n int64) {
 	for _, bytes := range c.Bytes {
 		n += bytes

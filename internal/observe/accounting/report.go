@@ -16,7 +16,7 @@ func newPeriod(c Counters, length time.Duration, now Conditions) *report.Period 
 	p := &report.Period{
 		Seconds: length.Seconds(), ActiveSeconds: c.Active.Seconds(), WaitShare: c.waitShare(),
 		WaitSeconds: make(map[string]float64), Bytes: make(map[string]int64),
-		ReadBytes: c.ReadBytes(), OriginBytes: c.OriginBytes,
+		ReadBytes: c.ReadBytes(), EstimatedBytes: c.EstimatedBytes, OriginBytes: c.OriginBytes,
 		WrittenBytes: c.WrittenBytes, Opens: c.Opens, Reads: c.ReadCount(), Errors: c.Errors,
 		CachedOpens:       c.CachedOpens,
 		ReadMedianSeconds: c.readQuantile(0.5).Seconds(), ReadP99Seconds: c.readQuantile(0.99).Seconds(),

@@ -158,7 +158,7 @@ func adviseOnExcess(c Counters, now Conditions) string {
 	case 2*c.DownloadedBytes > c.OriginBytes:
 		return "nothing if the job will read most of the dataset, which is being downloaded; " +
 			"otherwise mount with `--prefetch partial`"
-	case c.ReadBytes()/max(1, c.ReadCount()) < chunk.DefaultBlockBytes || now.Prefetch == "random":
+	case c.servedBytes()/max(1, c.ReadCount()) < chunk.DefaultBlockBytes || now.Prefetch == "random":
 		return "read larger pieces or use the loader's own S3 reader, because each scattered read fetches whole blocks"
 	case now.Prefetch == "partial":
 		return "nothing if the job has just started; otherwise mount with `--prefetch random`, to fetch nothing ahead"
@@ -206,7 +206,7 @@ func explainWaits(c Counters, now Conditions) (bottleneck, reason, advice string
 		worst = explainDrive(c, now.drive)
 	}
 	waitsForNetwork := worst.cause == activity.Origin || worst.cause == activity.Peers
-	mostlyUncached := 2*c.Bytes[activity.FromOrigin] > c.ReadBytes()
+	mostlyUncached := 2*c.Bytes[activity.FromOrigin] > c.servedBytes()
 	if waitsForNetwork && mostlyUncached {
 		worst = explainUncached(worst, c, now)
 	}

@@ -24,6 +24,7 @@ func (s *Sources) Run(ctx context.Context) {
 func totals(node *report.Bytes, mounts accounting.Counters) *report.Rates {
 	t := &report.Rates{
 		Origin: node.FetchedFromOrigin, Peers: node.FetchedFromPeers, Read: mounts.ReadBytes(),
+		Estimated:          mounts.EstimatedBytes,
 		CrossZone:          node.CrossZone,
 		CachedOpensPerHour: mounts.CachedOpens * int64(time.Hour/time.Second),
 		OriginForMounts:    mounts.OriginBytes,

@@ -217,6 +217,10 @@ var mountMetrics = []Metric{
 				s.emit(bytes, activity.Source(from).String())
 			}
 		}),
+	counter("mount_estimated_read_bytes_total", "The same sum of volume_estimated_read_bytes_total.").
+		from(func(s *scrape) { s.emit(s.Ledger.Total().EstimatedBytes) }),
+	counter("mount_origin_bytes_total", "The same sum of volume_origin_bytes_total.").
+		from(func(s *scrape) { s.emit(s.Ledger.Total().OriginBytes) }),
 	gauge("mounts_resuming", "Mounts inherited from the previous process that are not served yet.").
 		from(func(s *scrape) { s.emit(int64(s.Mounts.Resuming())) }),
 	gauge("keeper_connected", "1 if a keeper holds this node's mounts, otherwise 0.").

@@ -32,6 +32,9 @@ var volumeMetrics = []Metric{
 				s.emit(g.Bytes[from], g.Namespace, g.Dataset, from.String())
 			}
 		}),
+	counter("volume_estimated_read_bytes_total", "Estimate of the bytes read by passthrough or from the page cache.",
+		"namespace", "dataset").
+		perVolume(func(s *scrape, g *accounting.Group) { s.emit(g.EstimatedBytes, g.Namespace, g.Dataset) }),
 	counter("volume_origin_bytes_total", "Bytes that any node downloaded for a mount, including prefetched data.",
 		"namespace", "dataset").
 		perVolume(func(s *scrape, g *accounting.Group) { s.emit(g.OriginBytes, g.Namespace, g.Dataset) }),

@@ -30,6 +30,7 @@ func sumHistories(nodes []nodeRow) []*report.Rates {
 type summary struct {
 	Now               *report.Rates
 	Read, Saved       int64 // bytes in the whole history; Saved subtracts every download from the origin
+	Estimated         int64 // the part of Read that the kernel served
 	CachedOpens       int64 // in the whole history
 	HitRatio, Waiting float64
 }
@@ -41,6 +42,7 @@ func summarize(history []*report.Rates) (s summary) {
 		total.Add(sample, report.SampleInterval.Seconds())
 	}
 	s.Read = total.Read
+	s.Estimated = total.Estimated
 	s.CachedOpens = int64(math.Round(float64(total.CachedOpensPerHour) / time.Hour.Seconds()))
 	// A node takes its history with it when it stops, but the readers remember what it has downloaded for them.
 	s.Saved, s.HitRatio = report.Savings(total.Read, max(total.Origin, total.OriginForMounts, total.Missed))

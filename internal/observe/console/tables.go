@@ -88,6 +88,7 @@ type jobRow struct {
 	ReadRate, OriginRate int64 // bytes per second of all the mounts
 	missRate             int64 // the part of ReadRate that came from the origin
 	CachedOpens          int64 // of all the mounts
+	EstimatedBytes       int64 // likewise
 }
 
 // perSecond returns the rate of an amount in the job's recent period.
@@ -111,6 +112,7 @@ func mountRows(nodes []nodeRow) (rows []jobRow) {
 				ReadRate:   perSecond(m, m.Recent.GetReadBytes()),
 				missRate:   perSecond(m, m.Recent.GetBytes()[activity.FromOrigin.String()]),
 				OriginRate: perSecond(m, m.Recent.GetOriginBytes()), CachedOpens: m.Recent.GetCachedOpens(),
+				EstimatedBytes: m.Recent.GetEstimatedBytes(),
 			})
 		}
 	}
@@ -137,6 +139,7 @@ func groupJobs(mounts []jobRow) (jobs []jobRow) {
 			jobs[i].OriginRate += m.OriginRate
 			jobs[i].ReadRate += m.ReadRate
 			jobs[i].CachedOpens += m.CachedOpens
+			jobs[i].EstimatedBytes += m.EstimatedBytes
 			jobs[i].missRate += m.missRate
 		default:
 			id := rowID(m.Namespace, m.DatasetID) // without the bottleneck, which changes often
