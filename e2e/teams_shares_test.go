@@ -105,8 +105,8 @@ func TestTeamSharesItsPins(t *testing.T) {
 		})
 	}
 	put(t, c, "team/val/new-", 1, 1<<20)
-	users[0].run(3, "the pin is incomplete; pins take 21 MiB", "shardwell refresh data; shardwell warm data --check")
 	users[0].run(0, `(?s)group/61000 .* 21 MiB of .*s3://data/team/ .*incomplete: 1.0 MiB missing`, "sleep 1; shardwell du")
+	users[0].run(3, "the pin is incomplete; pins take 21 MiB", "shardwell warm data --check")
 	var fetched float64
 	for _, n := range c.Nodes {
 		metrics, err := n.MetricsWith(password)
@@ -147,11 +147,13 @@ func TestPinThatNoLongerFitsGivesWayToAJob(t *testing.T) {
 		return restored == before && metrics.Sum("shardwell_ring_members") == 1 &&
 			metrics.Sum("shardwell_disk_used_bytes") >= 160<<20
 	})
-	// The second epoch makes the room. On a busy machine, some of its blocks give up waiting for that.
+	// The second epoch makes the room.
 	for epoch := 1; epoch <= 4; epoch++ {
 		c.Origin.Reset()
 		dir := mountOn(t, n, bucketURI+"job/") // a new mount has nothing in the page cache
 		must(t, readAll(map[*cluster.Node]string{n: dir}, "job/", objects))
+		if epoch >= 3 {
+			wantOrigin(t, c.Origin, 0, fmt.Sprint("epoch ", epoch))
+		}
 	}
-	wantOrigin(t, c.Origin, 0, "the fourth epoch")
 }

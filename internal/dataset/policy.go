@@ -33,11 +33,11 @@ type Policy struct {
 
 	mu   sync.Mutex
 	used ledger // owned bytes of datasets that have a quota
+	pins pinLedger
 
 	// These are as of the latest scan. They are replaced, never modified.
-	reserved   reservedUsage
-	pinExtents map[string]pinExtent // by owner
-	holdings   holdings
+	reserved reservedUsage
+	holdings holdings
 }
 
 var _ disk.Policy = (*Policy)(nil)

@@ -143,6 +143,14 @@ func (p *Policy) Keeps(obj chunk.Object, id chunk.ObjectID, n int64) bool {
 
 // Admits implements [disk.Policy]. It reports whether the quotas of obj allow n more bytes, and if so charges them.
 func (p *Policy) Admits(obj chunk.Object, id chunk.ObjectID, n int64) bool {
+	if !p.chargeQuotas(obj, id, n) {
+		return false
+	}
+	p.countAddition(obj, n)
+	return true
+}
+
+func (p *Policy) chargeQuotas(obj chunk.Object, id chunk.ObjectID, n int64) bool {
 	quotas := p.quotas(obj)
 	if quotas == nil {
 		return true
@@ -193,6 +201,7 @@ func (p *Policy) MayEvict(ds evict.Dataset, obj chunk.Object) bool {
 
 // Freed implements [disk.Policy]. It subtracts n evicted bytes from the usage of obj's quotas.
 func (p *Policy) Freed(obj chunk.Object, n int64) {
+	p.countAddition(obj, -n)
 	quotas := p.quotas(obj)
 	id := obj.ID()
 	p.mu.Lock()
@@ -208,5 +217,5 @@ func (p *Policy) setUsage(used ledger, reserved reservedUsage, pinned map[string
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.used, p.reserved = used, reserved
-	p.pinExtents = extents
+	p.pins = pinLedger{data: pinned, scanned: extents}
 }

@@ -123,8 +123,8 @@ func (p *Policy) standingOf(rules *view, obj chunk.Object) (s standing) {
 	}
 	p.mu.Lock()
 	used := p.reserved
-	extents := p.pinExtents
 	p.mu.Unlock()
+	extents := p.pinExtents(rules)
 	var hasUserPin, hasOther bool
 	for _, res := range rules.reservations {
 		if !res.retains(obj, rules.zone) {

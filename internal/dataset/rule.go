@@ -31,6 +31,8 @@ type Rule struct {
 	Until     int64  // when the pin ends
 	LimitZone string // the zone whose limit the pin counts against
 	Newest    int64  // the latest modification time among the files that Bytes includes; 0 if unknown
+	// ExcessBytes is how far the directory has grown beyond Bytes, if the limits have refused that growth.
+	ExcessBytes int64
 
 	Zones      Zones // the zones in which Rank and Replicas apply; a pin names at most one
 	Rank       Rank

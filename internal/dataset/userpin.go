@@ -29,6 +29,9 @@ func NewUserPin(owner, zone string, ds evict.Dataset, until time.Time) Rule {
 // IsUserPin reports whether r comes from [NewUserPin].
 func (r Rule) IsUserPin() bool { return r.Until != 0 }
 
+// ListedBytes returns the size of a pin's data at its latest listing.
+func (r Rule) ListedBytes() int64 { return r.Bytes + r.ExcessBytes }
+
 // Account returns the name of the limit that r counts against. An owner's pins in one zone share a limit with none of
 // the owner's other reservations.
 func (r Rule) Account() string {

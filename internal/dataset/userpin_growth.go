@@ -10,7 +10,7 @@ import (
 )
 
 // A user's pin covers a prefix, and the nodes have no credentials with which to list it again. Its owner can therefore
-// pin a small directory and then fill it. Each node decides from its own scans how much of that it keeps pinned. It
+// pin a small directory and then fill it. Each node decides from its own figures how much of that it keeps pinned. It
 // tells the files that the pin was admitted with from later additions by their modification times. Additions give way
 // first, so that growth costs nobody the data that was admitted.
 
@@ -52,9 +52,8 @@ func ModTime(obj chunk.Object) int64 {
 // isAddition reports whether obj is known to be newer than the listing with which a user's pin was admitted.
 func (r Rule) isAddition(obj chunk.Object) bool { return r.Newest != 0 && ModTime(obj) > r.Newest }
 
-// countPinned adds the bytes of obj to the data of each owner who has pinned it.
-func (v *view) countPinned(byOwner map[string]pinnedData, obj chunk.Object, bytes func() int64) {
-	var isAdmitted map[string]bool // by owner
+// pinnersOf returns the owners who have pinned obj, and for each whether a pin was admitted with it.
+func (v *view) pinnersOf(obj chunk.Object) (isAdmitted map[string]bool) {
 	for _, res := range v.reservations {
 		if res.IsUserPin() && res.retains(obj, v.zone) {
 			if isAdmitted == nil {
@@ -63,7 +62,12 @@ func (v *view) countPinned(byOwner map[string]pinnedData, obj chunk.Object, byte
 			isAdmitted[res.Tenant] = isAdmitted[res.Tenant] || !res.isAddition(obj)
 		}
 	}
-	for owner, admitted := range isAdmitted {
+	return isAdmitted
+}
+
+// countPinned adds the bytes of obj to the data of each owner who has pinned it.
+func (v *view) countPinned(byOwner map[string]pinnedData, obj chunk.Object, bytes func() int64) {
+	for owner, admitted := range v.pinnersOf(obj) {
 		data := byOwner[owner]
 		if admitted {
 			data.admitted += bytes()
@@ -88,13 +92,18 @@ func (p *Policy) pinBudget(rules *view) pinBudget {
 		share: p.Layout.Table().OwnedShare(p.Self), fileBytes: p.Layout.StripeThreshold,
 		accounts: make(map[string]PinAccount),
 	}
+	byOwner := make(map[string][]Rule)
 	for _, res := range rules.reservations {
 		if res.IsUserPin() && res.Zones.Contains(rules.zone) {
-			account := b.accounts[res.Tenant]
-			account.UsedBytes += res.Bytes
-			account.LimitBytes = max(account.LimitBytes, res.LimitBytes)
-			b.accounts[res.Tenant] = account
+			byOwner[res.Tenant] = append(byOwner[res.Tenant], res)
 		}
+	}
+	for owner, pins := range byOwner {
+		account := PinAccount{UsedBytes: accountBytes(pins)}
+		for _, pin := range pins {
+			account.LimitBytes = max(account.LimitBytes, pin.LimitBytes)
+		}
+		b.accounts[owner] = account
 	}
 	if len(b.accounts) == 0 {
 		return b

@@ -90,6 +90,7 @@ func (n *Node) ContentsFor(
 		if filepath.IsAbs(req.URI) {
 			req.URI = dataset.URI(dirs[0].Dataset)
 		}
+		n.measurePinsBriefly(ctx, user)
 		if user == nil {
 			c, err = n.contents.Collect(ctx, req, progress)
 			return err

@@ -111,10 +111,11 @@ func pathOf(m *mount.Mount, ds evict.Dataset) string {
 }
 
 // reloadUserPins loads the lost parts of a tenant's pins with the credentials of each new mount of that tenant, until
-// ctx is done.
+// ctx is done. It also keeps the sizes of the pins current.
 func (n *Node) reloadUserPins(ctx context.Context) {
 	var reloads sync.WaitGroup
 	defer reloads.Wait()
+	reloads.Go(func() { n.measurePinsRegularly(ctx) })
 	var known map[*mount.Mount]bool
 	for backoff.Sleep(ctx, newMountInterval) == nil {
 		current := make(map[*mount.Mount]bool)

@@ -183,6 +183,7 @@ type Rule struct {
 	Manifest      *ManifestRef           `protobuf:"bytes,15,opt,name=manifest,proto3" json:"manifest,omitempty"`
 	Zones         []byte                 `protobuf:"bytes,16,opt,name=zones,proto3" json:"zones,omitempty"`
 	NewestUnix    int64                  `protobuf:"varint,17,opt,name=newest_unix,json=newestUnix,proto3" json:"newest_unix,omitempty"`
+	ExcessBytes   int64                  `protobuf:"varint,18,opt,name=excess_bytes,json=excessBytes,proto3" json:"excess_bytes,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -336,6 +337,13 @@ func (x *Rule) GetNewestUnix() int64 {
 	return 0
 }
 
+func (x *Rule) GetExcessBytes() int64 {
+	if x != nil {
+		return x.ExcessBytes
+	}
+	return 0
+}
+
 type ManifestRef struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Sha256        []byte                 `protobuf:"bytes,1,opt,name=sha256,proto3" json:"sha256,omitempty"`
@@ -399,7 +407,7 @@ const file_internal_dataset_datasetpb_dataset_proto_rawDesc = "" +
 	"\x0fdropped_entries\x18\x01 \x01(\x03R\x0edroppedEntries\"g\n" +
 	"\x14DeferredInvalidation\x125\n" +
 	"\adataset\x18\x01 \x01(\v2\x1b.shardwell.evict.v1.DatasetR\adataset\x12\x18\n" +
-	"\amembers\x18\x02 \x03(\tR\amembers\"\x86\x04\n" +
+	"\amembers\x18\x02 \x03(\tR\amembers\"\xa9\x04\n" +
 	"\x04Rule\x125\n" +
 	"\adataset\x18\x01 \x01(\v2\x1b.shardwell.evict.v1.DatasetR\adataset\x12\x1a\n" +
 	"\bsnapshot\x18\x02 \x01(\fR\bsnapshot\x12\x14\n" +
@@ -421,7 +429,8 @@ const file_internal_dataset_datasetpb_dataset_proto_rawDesc = "" +
 	"\bmanifest\x18\x0f \x01(\v2!.shardwell.dataset.v1.ManifestRefR\bmanifest\x12\x14\n" +
 	"\x05zones\x18\x10 \x01(\fR\x05zones\x12\x1f\n" +
 	"\vnewest_unix\x18\x11 \x01(\x03R\n" +
-	"newestUnix\"D\n" +
+	"newestUnix\x12!\n" +
+	"\fexcess_bytes\x18\x12 \x01(\x03R\vexcessBytes\"D\n" +
 	"\vManifestRef\x12\x16\n" +
 	"\x06sha256\x18\x01 \x01(\fR\x06sha256\x12\x1d\n" +
 	"\n" +

@@ -3,7 +3,6 @@ package warm
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -14,7 +13,6 @@ import (
 	"github.com/shardwell/shardwell/base/budget"
 	"github.com/shardwell/shardwell/base/printable"
 	"github.com/shardwell/shardwell/cache/evict"
-	"github.com/shardwell/shardwell/internal/config"
 	"github.com/shardwell/shardwell/internal/dataset"
 	"github.com/shardwell/shardwell/internal/dataset/pull"
 	"github.com/shardwell/shardwell/peer/member"
@@ -101,7 +99,7 @@ func (s *Service) Apply(ctx context.Context, action Action, t *Target, report fu
 		if action == Load {
 			return s.load(ctx, t, report)
 		}
-		local := adminPass{pass{inventory: p, status: &Status{}}}
+		local := adminPass{pass: pass{inventory: p, status: &Status{}}}
 		return local.apply(ctx, action, report)
 	})
 }
@@ -149,17 +147,16 @@ func (p *inventory) removal() pull.Operation {
 func (p *adminPass) apply(ctx context.Context, action Action, report func(*Status) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	var notFound []string // URIs that match no object, but may name pins
 	onMissing := func(m *Missing) {
 		if p.dryRun && pull.Reason(m.Reason) == pull.NotCached {
 			return
 		}
 		if pull.Reason(m.Reason) == pull.NotFound && (action == Evict || action == Unpin) {
-			notFound = append(notFound, m.Uri)
+			p.notFound = append(p.notFound, m.Uri)
 			return
 		}
 		if m.Reason == reasonLink { // the link may have replaced a pinned directory
-			notFound = append(notFound, m.Uri)
+			p.notFound = append(p.notFound, m.Uri)
 		}
 		p.addMissing(m)
 		if len(p.status.Missing) == missingPerStatus {
@@ -175,7 +172,7 @@ func (p *adminPass) apply(ctx context.Context, action Action, report func(*Statu
 		if err := p.resolve(ctx, group, onMissing); err != nil {
 			return err
 		}
-		return p.perform(ctx, action, notFound, func(o outcome) {
+		return p.perform(ctx, p, action, func(o outcome) {
 			for _, m := range p.describe(o) {
 				onMissing(m)
 			}
@@ -196,56 +193,11 @@ func (p *adminPass) apply(ctx context.Context, action Action, report func(*Statu
 	return report(p.status)
 }
 
-func (p *adminPass) perform(ctx context.Context, action Action, notFound []string, onFailure func(outcome)) error {
-	all, err := p.assign()
-	if err != nil {
-		return err
-	}
-	p.track(all)
-	switch action {
-	case DryRun:
-		p.status.Shortfalls, err = p.shortfalls(ctx, all)
-		if p.target.Force && fitWithForce(p.status.Shortfalls) {
-			p.status.Shortfalls = nil
-		}
-		if err != nil || len(p.status.Shortfalls) > 0 || p.pinFor() == 0 {
-			return err
-		}
-		pins, capacity := p.pins()
-		return p.registry.CheckPins(pins, capacity)
-	case Check:
-		p.status.PinnedUntil = protoconv.EncodeTime(p.pinnedUntil())
-		return p.survey(ctx, pull.Check, all, onFailure)
-	case Unpin:
-		p.unpin(ctx, action, notFound)
-		return nil
-	case Evict:
-		p.unpin(ctx, action, notFound)
-		if err := p.excludePinned(ctx); err != nil {
-			return err
-		}
-		if err := p.excludeShared(ctx); err != nil {
-			return err
-		}
-		p.excludeSpared()
-		if err := p.survey(ctx, p.removal(), p.assignEverywhere(), onFailure); err != nil {
-			return err
-		}
-		released, err := p.evictDeleted(ctx, outermost(slices.Concat(p.dirs, p.emptyDirs)), nil)
-		if err != nil {
-			return fmt.Errorf("evict deleted files: %w", err)
-		}
-		p.status.CachedBytes += released
-		return nil
-	}
-	return &config.Error{What: fmt.Sprintf("unknown action %q", action)}
-}
-
-// unpin removes three kinds of pins: those that the same sources created, even if some objects have since been deleted;
-// those inside a selected directory; and those that a source names by their URI. If the target has a snapshot, unpin
-// removes only that snapshot's pins. An eviction leaves the pins of the snapshots that it does not name, because the
+// releasePins removes three kinds of pins: those that the same sources created, even if some objects have since been
+// deleted; those inside a selected directory; and those that a source names by their URI. If the target has a snapshot,
+// it removes only that snapshot's pins. An eviction leaves the pins of the snapshots that it does not name, because the
 // cache may have the last copy of their versions.
-func (p *adminPass) unpin(ctx context.Context, action Action, notFound []string) {
+func (p *adminPass) releasePins(ctx context.Context, action Action) {
 	pins := p.registry.Pins()
 	var pinned []evict.Dataset
 	for _, pin := range pins {
@@ -255,7 +207,7 @@ func (p *adminPass) unpin(ctx context.Context, action Action, notFound []string)
 	keepManifest := false
 	for i, stem := range stems(p.objects, pinned) {
 		ds := pinned[i]
-		selected := p.selectsPin(ds, stem, notFound)
+		selected := p.selectsPin(ds, stem, p.notFound)
 		sameSnapshot := pins[i].Snapshot == p.snapshot
 		overlaps := stem != "" || slices.ContainsFunc(p.datasets, ds.Contains)
 		switch {

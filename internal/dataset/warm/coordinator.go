@@ -289,7 +289,7 @@ func (t *table) start(e *entry, run func(context.Context, *entry, pass)) {
 func (t *table) runForAdmin(ctx context.Context, e *entry, base pass) {
 	t.stats.Running.Add(1)
 	defer t.stats.Running.Add(-1)
-	p := adminPass{base}
+	p := adminPass{pass: base}
 	t.cfg.Logger.Info("warm-up started", "name", p.target.Name, "sources", p.target.Sources)
 	if err := p.run(ctx); err != nil {
 		p.status.Phase = phaseFor(err)

@@ -50,9 +50,10 @@ func (d Dir) owners() []string { return append([]string{d.Tenant}, d.Teams...) }
 
 // A dirPass is one action on a [Dir]. It runs on the caller's node, and ends with the call.
 type dirPass struct {
-	adminPass
+	pass
 	dir     Dir
 	service *Service
+	pin     dataset.Rule // that admit has accepted
 }
 
 // ApplyToDir performs an action on a directory in this node's zone, and reports like [Service.Apply]. The actions are
@@ -62,19 +63,41 @@ func (s *Service) ApplyToDir(ctx context.Context, action Action, dir Dir, report
 	if err := s.prepare(ctx, action); err != nil {
 		return err
 	}
-	cfg := *s.cfg
-	target := &Target{Tenant: dir.Tenant, Zones: []string{cfg.Policy.Layout.Zone}, Force: dir.Force}
-	p := &dirPass{dir: dir, service: s}
-	p.pass = pass{inventory: newInventory(&cfg, target), status: &Status{}}
+	p := s.newDirPass(dir)
 	action = p.startDryRun(action)
+	var err error
 	switch action {
 	case Unpin:
-		p.releasePins(ctx)
-		return report(p.status)
+		p.releasePins(ctx, action)
 	case Load, DryRun, Check, Evict:
+		err = p.withListing(ctx, func() error { return p.apply(ctx, action, report) })
 	default:
-		return &config.Error{What: fmt.Sprintf("the action %q does not apply to a directory", action)}
+		err = &config.Error{What: fmt.Sprintf("the action %q does not apply to a directory", action)}
 	}
+	if err != nil {
+		return err
+	}
+	return report(p.status)
+}
+
+// MeasurePins lists a directory, and updates the sizes of the pins in it that the tenant may manage.
+func (s *Service) MeasurePins(ctx context.Context, dir Dir) error {
+	p := s.newDirPass(dir)
+	return p.withListing(ctx, func() error {
+		p.remeasure(ctx)
+		return nil
+	})
+}
+
+func (s *Service) newDirPass(dir Dir) *dirPass {
+	cfg := *s.cfg // withListing replaces its metadata
+	target := &Target{Tenant: dir.Tenant, Zones: []string{cfg.Policy.Layout.Zone}, Force: dir.Force}
+	return &dirPass{pass: pass{inventory: newInventory(&cfg, target), status: &Status{}}, dir: dir, service: s}
+}
+
+// withListing lists the directory with the mount's credentials, and then calls act.
+func (p *dirPass) withListing(ctx context.Context, act func() error) error {
+	cfg, dir := p.cfg, p.dir
 	access, err := dir.Access()
 	if err != nil {
 		return err
@@ -96,22 +119,20 @@ func (s *Service) ApplyToDir(ctx context.Context, action Action, dir Dir, report
 	if err := p.list(ctx, src, group.Account(budget.Memory)); err != nil {
 		return err
 	}
+	return act()
+}
+
+// apply performs an action on the listing.
+func (p *dirPass) apply(ctx context.Context, action Action, report func(*Status) error) error {
 	switch {
-	case action == Evict:
-		err = p.evict(ctx)
-	case p.objects.len() == 0:
-		err = fmt.Errorf("no objects under %s", dataset.URI(p.dir.Dataset))
+	case action != Evict && p.objects.len() == 0:
+		return fmt.Errorf("no objects under %s", dataset.URI(p.dir.Dataset))
+	case action == Load:
+		return p.run(ctx, report)
 	case action == Check:
-		err = p.check(ctx)
-	case action == DryRun:
-		err = p.plan(ctx)
-	default:
-		err = p.pin(ctx, report)
+		p.remeasure(ctx)
 	}
-	if err != nil {
-		return err
-	}
-	return report(p.status)
+	return p.perform(ctx, p, action, p.record)
 }
 
 // list fills the inventory. It fails unless the credentials may list and read the directory.
@@ -133,6 +154,9 @@ func (p *dirPass) list(ctx context.Context, src *Source, memory *budget.Account)
 	p.dir.Dataset = evict.Dataset{Origin: src.Bucket.Origin, Bucket: src.Bucket.Name, Prefix: prefix}
 	p.objects = &r.objects
 	p.datasets = []evict.Dataset{p.dir.Dataset}
+	if p.dir.Dataset.IsDir() {
+		p.dirs = p.datasets
+	}
 	if failure != nil || p.objects.len() == 0 {
 		return failure
 	}
@@ -155,25 +179,7 @@ func (p *dirPass) record(o outcome) {
 	p.status.Missing = p.status.Missing[:min(len(p.status.Missing), missingPerStatus)]
 }
 
-func (p *dirPass) check(ctx context.Context) error {
-	_, err := p.verify(ctx, func(o outcome) bool {
-		p.record(o)
-		return false
-	})
-	if err == nil {
-		p.remeasure(ctx)
-	}
-	p.describePins()
-	return err
-}
-
-// plan reports the placement, and fails if a pin or a warm-up of the directory would be refused.
-func (p *dirPass) plan(ctx context.Context) error {
-	all, err := p.assign()
-	if err != nil {
-		return err
-	}
-	p.track(all)
+func (p *dirPass) plan(ctx context.Context, all assignment) error {
 	p.listShares()
 	if p.dir.PinFor != 0 {
 		if _, err := p.admitPin(); err != nil {
@@ -191,27 +197,13 @@ func (p *dirPass) plan(ctx context.Context) error {
 	return p.checkSpace(ctx, all, false)
 }
 
-// evict removes the owner's pins in the directory, and the data that nobody else has mounted or pinned.
-func (p *dirPass) evict(ctx context.Context) error {
-	if _, err := p.assign(); err != nil {
-		return err
-	}
-	p.releasePins(ctx)
-	p.spareOthers()
-	listing := p.objects
-	p.excludeSpared()
-	if err := p.survey(ctx, p.removal(), p.assignEverywhere(), p.record); err != nil {
-		return err
-	}
-	p.objects = listing
-	if p.dir.Dataset.IsDir() {
-		p.status.CachedBytes += p.releaseDeleted(ctx, nil)
-	}
-	return ctx.Err()
+func (p *dirPass) spare(context.Context) error {
+	p.findSpared()
+	return nil
 }
 
-// spareOthers sets the exemptions to the pins that stay, and to what others use.
-func (p *dirPass) spareOthers() {
+// findSpared sets the exemptions to the pins that the pass neither releases nor renews, and to what others use.
+func (p *dirPass) findSpared() {
 	rules := p.lastingRules()
 	if !p.dir.ByAdmin {
 		isOwn := func(r dataset.Rule) bool { return r.Tenant == p.dir.Tenant }
@@ -219,7 +211,8 @@ func (p *dirPass) spareOthers() {
 	}
 	rules = slices.DeleteFunc(rules, func(r dataset.Rule) bool {
 		isReload := r.Owner() != r.Tenant && slices.Contains(p.dir.owners(), r.Owner())
-		return isReload || slices.Contains(p.unpinned, r)
+		isRenewed := r.IsUserPin() && r.Name == p.pin.Name
+		return isReload || isRenewed || slices.Contains(p.unpinned, r)
 	})
 	p.spared = p.exemptionsIn(p.datasets, rules)
 	p.spared.allScopes = true
@@ -228,11 +221,13 @@ func (p *dirPass) spareOthers() {
 	}
 }
 
-// releaseDeleted evicts the cached files that the directory no longer has, and returns their size. It leaves a note in
-// the status if it cannot.
-func (p *dirPass) releaseDeleted(ctx context.Context, renewed []evict.Dataset) (released int64) {
+// releaseDeleted keeps to the limit on users' sweeps. It does not fail, but leaves a note in the status.
+func (p *dirPass) releaseDeleted(ctx context.Context, datasets, renewed []evict.Dataset) (released int64, _ error) {
+	if len(renewed) > 0 {
+		p.findSpared()
+	}
 	sweep := func() (err error) {
-		released, err = p.evictDeleted(ctx, p.datasets, renewed)
+		released, err = p.sweepCaches(ctx, datasets, renewed)
 		return err
 	}
 	var err error
@@ -245,7 +240,7 @@ func (p *dirPass) releaseDeleted(ctx context.Context, renewed []evict.Dataset) (
 		p.cfg.Logger.Warn("deleted files may stay cached", "tenant", p.dir.Tenant, "error", err)
 		p.status.Kept = addNote(p.status.Kept, "any deleted files, which cannot be searched for now")
 	}
-	return released
+	return released, nil
 }
 
 // A sweepLimiter runs one sweep at a time, and keeps to sweepPause.
@@ -276,7 +271,7 @@ func (l *sweepLimiter) run(sweep func() error) error {
 }
 
 // releasePins removes the owner's pins in the directory, and names those that still cover it.
-func (p *dirPass) releasePins(ctx context.Context) {
+func (p *dirPass) releasePins(ctx context.Context, _ Action) {
 	zones := p.zoneSet(p.zones...)
 	for _, pin := range pinsOf(p.registry, p.dir.owners()...) {
 		isInside := p.dir.Dataset.IsDir() && p.dir.Dataset.Contains(pin.Dataset)

@@ -28,8 +28,8 @@ func pinsOf(registry *dataset.Registry, owners ...string) []dataset.Pin {
 // isGuaranteed reports whether the owner has a limit. Root has none, and needs force to evict mounted data.
 func (p *dirPass) isGuaranteed() bool { return p.dir.owner() != dataset.RootTenant }
 
-// pin reserves the directory for its owner, and loads what is missing. A refusal leaves an earlier pin as it was.
-func (p *dirPass) pin(ctx context.Context, report func(*Status) error) error {
+// run pins the directory for its owner, and fails unless all of it is then cached.
+func (p *dirPass) run(ctx context.Context, report func(*Status) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	p.publish = func(status *Status) {
@@ -37,36 +37,39 @@ func (p *dirPass) pin(ctx context.Context, report func(*Status) error) error {
 			cancel(err)
 		}
 	}
-	pin, err := p.admitPin()
+	var err error
+	p.pin, err = p.admitPin()
 	if err != nil {
 		return err
 	}
-	todo, err := p.verify(ctx, func(outcome) bool { return true })
+	_, isRenewal := p.registry.Reservation(p.pin.Name)
+	missing, err := p.retainAndLoad(ctx, p, isRenewal)
 	if err != nil {
 		return err
 	}
-	if err := p.checkSpace(ctx, todo, p.isGuaranteed()); err != nil {
-		return err
-	}
-	previous, isRenewal := p.registry.Reservation(pin.Name)
-	if isRenewal && p.registry.CatchUp(ctx) == nil { // otherwise deleted files stay until the next renewal
-		p.unpinned = []dataset.Rule{previous}
-		p.spareOthers()
-		p.releaseDeleted(ctx, p.datasets)
-	}
-	if err := p.storePin(ctx, pin); err != nil {
-		return err
-	}
-	p.service.stats.Running.Add(1)
-	defer p.service.stats.Running.Add(-1)
-	p.status.Phase = PhaseWarming
-	z := zonePass{pass: p.pass, zoneHistory: new(zoneHistory), todo: todo}
-	if err := z.repair(ctx); err != nil {
-		return fmt.Errorf("the pin is incomplete: %w", err)
+	if len(missing) > 0 {
+		return fmt.Errorf("the pin is incomplete: %w", p.loadError())
 	}
 	p.status.Phase = PhaseCached
 	p.describePins()
 	return context.Cause(ctx)
+}
+
+// admit takes every load for a tight one, because a tenant does not learn the space of deleted files.
+func (p *dirPass) admit(ctx context.Context, _ assignment) (todo assignment, isTight bool, err error) {
+	todo, err = p.verify(ctx, func(outcome) bool { return true })
+	if err != nil {
+		return nil, false, err
+	}
+	return todo, true, p.checkSpace(ctx, todo, p.isGuaranteed())
+}
+
+func (p *dirPass) hold(ctx context.Context) (end func(), _ error) {
+	if err := p.storePin(ctx, p.pin); err != nil {
+		return nil, err
+	}
+	p.service.stats.Running.Add(1)
+	return func() { p.service.stats.Running.Add(-1) }, nil
 }
 
 // admitPin returns the pin for the listing, if the owner is within the limits.
@@ -87,12 +90,22 @@ func (p *dirPass) admitPin() (dataset.Rule, error) {
 	return p.fitToListing(pin)
 }
 
-// fitToListing returns pin with the size of the listing, and an error if that exceeds a limit.
+// fitToListing returns pin with the size of its files in the listing, and an error if that exceeds a limit.
 func (p *dirPass) fitToListing(pin dataset.Rule) (dataset.Rule, error) {
 	pin.Bytes = 0
+	pin.ExcessBytes = 0
 	pin.Newest = 0
-	p.measure(&pin, p.objects, int64(len(p.zones)))
-	for _, obj := range p.objects.all() {
+	listing := p.objects
+	if pin.Dataset != p.dir.Dataset {
+		listing = new(objectList)
+		for _, obj := range p.objects.all() {
+			if pin.Dataset.Covers(obj) {
+				listing.add(obj, time.Time{}, "")
+			}
+		}
+	}
+	p.measure(&pin, listing, int64(len(p.zones)))
+	for _, obj := range listing.all() {
 		pin.Newest = max(pin.Newest, dataset.ModTime(obj))
 	}
 	pin.LimitBytes = p.registry.PinAccount(pin.Tenant, pin.LimitZone).LimitBytes
@@ -100,34 +113,6 @@ func (p *dirPass) fitToListing(pin dataset.Rule) (dataset.Rule, error) {
 		return pin, fmt.Errorf("%w: release a pin with --pin=0, or ask the administrator for a higher limit", err)
 	}
 	return pin, p.registry.CheckPinTotal(pin)
-}
-
-// remeasure gives the pins on the directory the size that a check has found, if their limits allow it. The nodes cannot
-// list the directory themselves, so until then they report the size that it had when it was pinned.
-func (p *dirPass) remeasure(ctx context.Context) {
-	for _, old := range pinsOf(p.registry, p.dir.owners()...) {
-		if old.Dataset != p.dir.Dataset || old.LimitZone != p.layout.Zone {
-			continue
-		}
-		pin, err := p.fitToListing(old.Rule)
-		if err == nil && pin.Bytes != old.Bytes {
-			err = p.replacePin(ctx, old.Rule, pin)
-		}
-		if err != nil {
-			p.cfg.Logger.Info("a pin keeps its earlier size", "tenant", old.Tenant, "error", err)
-		}
-	}
-}
-
-// replacePin stores pin, unless old has been released or changed on another node.
-func (p *dirPass) replacePin(ctx context.Context, old, pin dataset.Rule) error {
-	if err := p.registry.CatchUp(ctx); err != nil {
-		return err
-	}
-	if current, active := p.registry.Reservation(old.Name); !active || current != old {
-		return nil
-	}
-	return p.storePin(ctx, pin)
 }
 
 // storePin has the account's coordinator accept the pin. It then adds it to this node's rules, so that the user's next

@@ -20,5 +20,6 @@
 //
 // An administrator's target gets one pass; see pass_admin.go and docs/design/retention.md. A tenant's target gets
 // passes for as long as its client calls [Service.Sync]; see pass_tenant.go and docs/design/retention.md.
-// A user pins, checks or evicts the directory of a mount without a coordinator; see dir.go.
+// A user pins, checks or evicts the directory of a mount without a coordinator; see dir.go. The steps of those actions
+// are the administrator's; see pass_actions.go.
 package warm

@@ -27,7 +27,10 @@ const (
 )
 
 // An adminPass is the one pass over an administrator's target, or one of the other actions on it.
-type adminPass struct{ pass }
+type adminPass struct {
+	pass
+	notFound []string // URIs that match no object, but may name pins
+}
 
 // run loads the target and leaves the result in p.status, unless it returns an error.
 func (p *adminPass) run(ctx context.Context) error {
@@ -40,15 +43,18 @@ func (p *adminPass) run(ctx context.Context) error {
 	if err := p.resolve(ctx, group, func(m *Missing) { missing = append(missing, m) }); err != nil {
 		return err
 	}
-	failed, err := p.retainAndLoad(ctx)
+	failed, err := p.retainAndLoad(ctx, p, p.pinFor() > 0)
 	if err != nil {
+		return err
+	}
+	if err := p.retain(ctx, true); err != nil {
 		return err
 	}
 	for _, o := range failed {
 		missing = append(missing, p.describe(o)...)
 	}
 	p.conclude(missing)
-	p.status.PinnedUntil = protoconv.EncodeTime(p.pinnedUntil())
+	p.describePins()
 	return nil
 }
 
@@ -70,21 +76,32 @@ func (p *adminPass) conclude(missing []*Missing) {
 	p.status.Missing = p.status.Missing[:listed]
 }
 
-// retainAndLoad protects the datasets from eviction, loads them and returns the parts that are missing.
-func (p *adminPass) retainAndLoad(ctx context.Context) ([]outcome, error) {
-	all, err := p.assign()
-	if err != nil {
-		return nil, err
+func (p *adminPass) plan(ctx context.Context, all assignment) (err error) {
+	p.status.Shortfalls, err = p.shortfalls(ctx, all)
+	if p.target.Force && fitWithForce(p.status.Shortfalls) {
+		p.status.Shortfalls = nil
 	}
-	short, tight, err := p.assessSpace(ctx, all)
+	if err != nil || len(p.status.Shortfalls) > 0 || p.pinFor() == 0 {
+		return err
+	}
+	pins, capacity := p.pins()
+	return p.registry.CheckPins(pins, capacity)
+}
+
+func (p *adminPass) admit(ctx context.Context, all assignment) (todo assignment, isTight bool, _ error) {
+	short, isTight, err := p.assessSpace(ctx, all)
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
 	if len(short) > 0 && !p.target.Force {
-		return nil, ExplainShortfalls(short)
+		return nil, false, ExplainShortfalls(short)
 	}
 	// Otherwise a mistyped selection would replace every job's data with a part of itself.
 	p.evictsMounted = p.target.Force && fitWithForce(short)
+	return all, isTight, nil
+}
+
+func (p *adminPass) hold(ctx context.Context) (end func(), _ error) {
 	if err := p.retain(ctx, false); err != nil {
 		return nil, err
 	}
@@ -94,38 +111,27 @@ func (p *adminPass) retainAndLoad(ctx context.Context) ([]outcome, error) {
 			Dataset: ds, Zones: p.zoneSet(p.zones...), Policy: evict.Epoch, Job: p.target.Name, Snapshot: p.snapshot,
 		})
 	}
-	defer p.registry.Claim(ctx, claims...)()
-	defer backoff.Every(ctx, fullCopyTTL/4, func(ctx context.Context) {
+	release := p.registry.Claim(ctx, claims...)
+	stop := backoff.Every(ctx, fullCopyTTL/4, func(ctx context.Context) {
 		_ = p.replicate(ctx) // extending existing rules cannot fail
-	})()
-	p.track(all)
-	p.status.Phase = PhaseWarming
-	p.publish(p.status)
-	// A sweep scans every cache, so it goes first only if the new files need the space.
-	if tight {
-		p.releaseDeleted(ctx)
-	} else {
-		defer p.releaseDeleted(ctx)
-	}
-	missing, err := p.load(ctx, all)
-	if err != nil {
-		return nil, err
-	}
-	return missing, p.retain(ctx, true)
+	})
+	return func() {
+		stop()
+		release()
+	}, nil
 }
 
-// releaseDeleted evicts the deleted files that the target's pins would keep.
-func (p *adminPass) releaseDeleted(ctx context.Context) {
-	if p.pinFor() <= 0 || ctx.Err() != nil {
-		return
+func (p *adminPass) describePins() { p.status.PinnedUntil = protoconv.EncodeTime(p.pinnedUntil()) }
+
+func (p *adminPass) spare(ctx context.Context) error {
+	if err := p.excludePinned(ctx); err != nil {
+		return err
 	}
-	err := p.registry.CatchUp(ctx)
-	if err == nil {
-		_, err = p.evictDeleted(ctx, p.datasets, p.datasets)
-	}
-	if err != nil {
-		p.cfg.Logger.Warn("deleted files may stay pinned", "target", p.target.Name, "error", err)
-	}
+	return p.excludeShared(ctx)
+}
+
+func (p *adminPass) releaseDeleted(ctx context.Context, datasets, renewed []evict.Dataset) (int64, error) {
+	return p.sweepCaches(ctx, datasets, renewed)
 }
 
 // retain creates or extends the target's pins and replication rules. Manifests are attached only at

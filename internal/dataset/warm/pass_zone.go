@@ -180,8 +180,13 @@ func (z *zonePass) repair(ctx context.Context) error {
 		z.absent = nil
 		return nil
 	}
-	for _, failure := range z.failures { // there is at most one
-		return errorFor(z.describe(failure)[0])
+	return z.loadError()
+}
+
+// loadError explains why a tenant's load has left parts missing.
+func (p *pass) loadError() error {
+	for _, failure := range p.failures { // there is at most one
+		return errorFor(p.describe(failure)[0])
 	}
 	return errors.New("the nodes did not retain the data: check their cache policy and space")
 }

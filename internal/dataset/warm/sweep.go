@@ -67,9 +67,9 @@ func (s *sweep) suspect(obj chunk.Object) bool {
 	return true
 }
 
-// evictDeleted sweeps datasets, and returns the bytes that it has released. It asks the members what they have, because
+// sweepCaches sweeps datasets, and returns the bytes that it has released. It asks the members what they have, because
 // a manifest lacks the files that came and went between two renewals. renewed has the pins that the caller replaces.
-func (p *adminPass) evictDeleted(ctx context.Context, datasets, renewed []evict.Dataset) (released int64, err error) {
+func (p *pass) sweepCaches(ctx context.Context, datasets, renewed []evict.Dataset) (released int64, err error) {
 	if p.snapshot != "" {
 		return 0, nil
 	}

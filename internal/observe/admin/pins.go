@@ -77,7 +77,7 @@ func (s *scrape) describePins() map[pinLabels]pinFigures {
 		if !isListed && len(figures) == maxPinSeries {
 			continue
 		}
-		f.bytes += pin.Bytes
+		f.bytes += pin.ListedBytes()
 		f.cached += cached[pin.Name]
 		f.until = min(cmp.Or(f.until, pin.Until.Unix()), pin.Until.Unix())
 		f.isMeasured = (f.isMeasured || !isListed) && pin.IsUserPin() && cached != nil

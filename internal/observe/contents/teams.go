@@ -51,8 +51,8 @@ func (c *collection) describeTeams(result *report.Contents) {
 			continue
 		}
 		result.Pins = append(result.Pins, &report.UserPin{
-			Uri: dataset.URI(pin.Dataset), Tenant: pin.Owner(), Bytes: pin.Bytes,
-			CachedBytes: min(c.pinBytes[pin.Name], pin.Bytes), Until: timestamppb.New(pin.Until),
+			Uri: dataset.URI(pin.Dataset), Tenant: pin.Owner(), Bytes: pin.ListedBytes(),
+			CachedBytes: min(c.pinBytes[pin.Name], pin.ListedBytes()), Until: timestamppb.New(pin.Until),
 		})
 	}
 	result.Teams = slices.SortedFunc(maps.Values(c.teams), func(a, b *report.Team) int {
