@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/origin"
@@ -47,12 +49,11 @@ func TestDeclaredMounts(t *testing.T) {
 	}
 	wantDoctor := func(n *cluster.Node, texts ...string) {
 		t.Helper()
-		r, _ := n.Run("doctor")
-		for _, text := range texts {
-			if !strings.Contains(strings.Join(strings.Fields(r.Stdout), " "), text) {
-				t.Errorf("doctor on %s does not say %q:\n%s", n.Name, text, r.Stdout)
-			}
-		}
+		eventually(t, time.Minute, fmt.Sprintf("doctor on %s says %q", n.Name, texts), func() (bool, string) {
+			r, _ := n.Run("doctor") // it cannot ask a restarted node until the ring has changed
+			said := strings.Join(strings.Fields(r.Stdout), " ")
+			return !slices.ContainsFunc(texts, func(text string) bool { return !strings.Contains(said, text) }), r.Stdout
+		})
 	}
 
 	c.Origin.SetFault(func(origin.Request) *origin.Fault { return &origin.Fault{Status: 503} })

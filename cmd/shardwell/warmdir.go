@@ -137,10 +137,18 @@ func (o *warmOptions) releaseByName(cmd *cobra.Command, s streams, client *contr
 	return printApplied(s, status, warm.Unpin)
 }
 
-// tenantNamed returns the tenant for the value of --owner: a user's name or ID, or a tenant as du --json shows it.
+// tenantNamed returns the tenant for the value of --owner: a user's name or ID, @ and a team's, or a tenant as du --json
+// shows it.
 func tenantNamed(name string) (string, error) {
 	if name == "" || strings.Contains(name, "/") {
 		return name, nil
+	}
+	if group, isTeam := strings.CutPrefix(name, "@"); isTeam {
+		gid, err := config.GroupID(group)
+		if err != nil {
+			return "", usagef("--owner: %v", err)
+		}
+		return config.Team{GID: gid}.Tenant(), nil
 	}
 	id := name
 	if account, err := user.Lookup(name); err == nil {

@@ -3,13 +3,13 @@ package config
 import (
 	"errors"
 	"fmt"
+	"os/user"
 	"slices"
 	"strconv"
 	"strings"
 )
 
-// A Team is a Unix group whose members own their pins together. Names are not accepted, because a static binary cannot
-// resolve those of a directory service.
+// A Team is a Unix group whose members own their pins together.
 type Team struct {
 	GID        uint32
 	PinPercent int // the part of a zone's cache that it may pin; -1 means Config.UserPinPercent
@@ -25,12 +25,12 @@ func (t Team) String() string {
 	return fmt.Sprintf("%d=%d", t.GID, t.PinPercent)
 }
 
-// UnmarshalText parses GID or GID=PERCENT.
+// UnmarshalText parses GROUP or GROUP=PERCENT.
 func (t *Team) UnmarshalText(text []byte) error {
 	id, share, hasShare := strings.Cut(string(text), "=")
-	gid, err := strconv.ParseUint(id, 10, 32)
+	gid, err := GroupID(id)
 	if err != nil {
-		return errors.New("has no group ID; use the number that `getent group NAME` prints")
+		return fmt.Errorf("has an unknown group: %w", err)
 	}
 	percent := -1
 	if hasShare {
@@ -39,8 +39,22 @@ func (t *Team) UnmarshalText(text []byte) error {
 			return errors.New("has a percentage that is not between 0 and 100")
 		}
 	}
-	*t = Team{GID: uint32(gid), PinPercent: percent}
+	*t = Team{GID: gid, PinPercent: percent}
 	return nil
+}
+
+// GroupID returns the ID of a group that is given by its ID or by its name in /etc/group. A static binary cannot resolve
+// the names of a directory service.
+func GroupID(name string) (uint32, error) {
+	if gid, err := strconv.ParseUint(name, 10, 32); err == nil {
+		return uint32(gid), nil
+	}
+	group, err := user.LookupGroup(strings.TrimPrefix(name, "@")) // as du shows it
+	if err != nil {
+		return 0, fmt.Errorf("%q is not in /etc/group; use the number that `getent group NAME` prints", name)
+	}
+	gid, err := strconv.ParseUint(group.Gid, 10, 32)
+	return uint32(gid), err
 }
 
 // TeamsOf returns the tenants of the teams among a user's groups. The team of the primary group comes first, and the

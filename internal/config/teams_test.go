@@ -16,7 +16,8 @@ func TestTeams(t *testing.T) {
 		t.Errorf("got %s, want %s", got, want)
 	}
 	for teams, want := range map[string]string{
-		"vision": "getent group", "1=101": "percentage", "1=": "percentage", "1,1=5": "twice", "1": "--allow-users",
+		"no-such-group": "getent group", "root,0": "twice", "@root=5,0": "twice",
+		"=5": "getent group", "1=101": "percentage", "1=": "percentage", "1,1=5": "twice", "1": "--allow-users",
 	} {
 		if _, err := Load(Inputs{Environ: []string{"SHARDWELL_TEAM=" + teams}}); !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%s: got %v, want %q", teams, err, want)

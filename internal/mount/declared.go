@@ -45,8 +45,8 @@ func declaredRequest(d config.DeclaredMount) Request {
 	return Request{URI: d.URI, Dir: d.Dir, Options: d.Attributes()}
 }
 
-// KeepDeclared makes each declared mount with mount, and again whenever it is missing, until ctx is done. It never ends
-// a mount, because a job may use one without having a file open.
+// KeepDeclared makes each declared mount with mount, and again whenever it is missing, until ctx is done. It ends the
+// mounts of removed entries once they are idle.
 func (mgr *Manager) KeepDeclared(ctx context.Context, mount func(context.Context, Request) (Reply, error)) {
 	if await(ctx, mgr.ready) != nil {
 		return
@@ -56,6 +56,7 @@ func (mgr *Manager) KeepDeclared(ctx context.Context, mount func(context.Context
 	for _, d := range mgr.cfg.Node.Mounts {
 		group.Go(func() { mgr.keep(ctx, d, mount) })
 	}
+	mgr.retireUndeclared(ctx, group.Go)
 	for mgr.removePlaceholders() && backoff.Sleep(ctx, declaredInterval) == nil {
 	}
 }

@@ -17,7 +17,7 @@ func (n Node) checkDeclared(_ context.Context, r *checklist) {
 		switch {
 		case !s.Declared:
 			r.warn(name, "%s is no longer in the list of mounts", s.Dir).
-				fix("run `shardwell umount " + s.Dir + "` once no job needs it")
+				fix("the node unmounts it once it is idle; to end it sooner, run `shardwell umount " + s.Dir + "`")
 		case !s.Mounted && s.Err == nil:
 			r.fail(name, "%s is not mounted yet", s.Dir).fix("the node is mounting it; run doctor again")
 		case !s.Mounted:
