@@ -4,3 +4,6 @@ package dataset
 func (p *Policy) SetPinnedBytes(owner string, admitted, added int64) {
 	p.setUsage(nil, nil, map[string]pinnedData{owner: {admitted, added}})
 }
+
+// OnOutgrownPin stands for a scanner.
+func (p *Policy) OnOutgrownPin(requestScan func()) { p.onOutgrownPin(requestScan) }

@@ -35,6 +35,8 @@ type Policy struct {
 	used ledger // owned bytes of datasets that have a quota
 	pins pinLedger
 
+	requestScan func() // see onOutgrownPin; may be nil
+
 	// These are as of the latest scan. They are replaced, never modified.
 	reserved reservedUsage
 	holdings holdings

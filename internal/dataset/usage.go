@@ -94,7 +94,9 @@ func NewScanner(store *Store) *Scanner {
 		rules := store.Policy.Registry.view.Load()
 		return len(rules.quotas) > 0 || len(rules.reservations) > 0
 	}
-	return &Scanner{scan: store.scan, needsScans: needsScans, isLarge: store.isLarge, wake: make(chan struct{}, 1)}
+	s := &Scanner{scan: store.scan, needsScans: needsScans, isLarge: store.isLarge, wake: make(chan struct{}, 1)}
+	store.Policy.onOutgrownPin(s.Renew)
+	return s
 }
 
 // isLarge reports whether the cache has more than maxAwaitedFiles.

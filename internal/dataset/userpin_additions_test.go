@@ -65,3 +65,33 @@ func TestAdditionsKeepToTheTotalWithoutAScan(t *testing.T) {
 		})
 	}
 }
+
+// Most cloud providers have versions without times. Only a scan can then unpin, so growth must start one.
+func TestUndatedAdditionsStartAScan(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const capacity, limit, size = 1000 << 20, 200 << 20, 10 << 20
+		c := datasettest.New(1)
+		defer c.Close()
+		c.Update(c.Nodes[0].ID, func(m *member.Member) { m.CapacityBytes = capacity })
+		policy := c.Nodes[0].Policy
+		isRequested := false
+		policy.OnOutgrownPin(func() { isRequested = true })
+		var total int64
+		for user := range 5 {
+			dir := fmt.Sprint(user, "/")
+			pin := dataset.NewUserPin(fmt.Sprint("user/", user+1), "", prefix(dir), time.Now().Add(time.Hour))
+			pin.Bytes, pin.LimitBytes = 1, limit
+			if err := policy.Registry.Reserve(t.Context(), pin, time.Hour); err != nil {
+				t.Fatal(err)
+			}
+			for i := range 18 {
+				obj := object(fmt.Sprint(dir, i))
+				policy.Admits(obj, obj.ID(), size)
+				total += size
+				if isRequested != (total > capacity*75/100) {
+					t.Fatalf("at %d MiB, a scan is requested: %t", total>>20, isRequested)
+				}
+			}
+		}
+	})
+}

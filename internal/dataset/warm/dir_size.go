@@ -28,6 +28,7 @@ func (p *dirPass) remeasure(ctx context.Context) {
 // resized returns old with its size in the listing. Growth that the limits refuse is recorded, but not admitted.
 func (p *dirPass) resized(old dataset.Rule) dataset.Rule {
 	pin, err := p.fitToListing(old)
+	pin.Newest = max(pin.Newest, old.Newest) // an emptied directory must still tell its additions
 	isUnchanged := pin.Bytes == old.Bytes && pin.Newest == old.Newest
 	if err != nil || isUnchanged {
 		old.ExcessBytes = max(0, pin.Bytes-old.Bytes)
