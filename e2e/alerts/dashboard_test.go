@@ -92,6 +92,28 @@ func loadOnShortLivedMounts(s *site) (repair func()) {
 	return noRepair
 }
 
+// loseDownloadsOfANode reads the dataset once, while Prometheus gets nothing from one of the owners. The same happens
+// if a node stops between two scrapes.
+func loseDownloadsOfANode(s *site) (repair func()) {
+	s.mount()
+	s.awaitScrapes()
+	s.reconfigure(strings.Replace(s.config, ", "+s.Nodes[2].Host.IP+":7948", "", 1))
+	s.await("the node is not scraped", func() bool { return len(s.query("shardwell_mounts")) == 2 })
+	s.sh("cat DIR/* >/dev/null")
+	var panels map[string]string
+	s.await("the reads are scraped", func() bool {
+		read := s.query(fmt.Sprint("sum(shardwell_mount_read_bytes_total) >= ", files*fileBytes))
+		panels, _ = s.queryDashboard(time.Hour)
+		return len(read) > 0
+	})
+	s.t.Logf("saved %s bytes, with a hit ratio of %s", panels["Origin bytes saved"], panels["Hit ratio"])
+	if s.number(panels["Hit ratio"]) > 0.01 || s.number(panels["Origin bytes saved"]) > files*fileBytes/100 {
+		s.t.Error("data that was read once counts as saved")
+	}
+	s.reconfigure(s.config)
+	return noRepair
+}
+
 // queryDashboard runs every query over the given time, and returns a value of each panel by its title. empty
 // lists the panels that lack data.
 func (s *site) queryDashboard(period time.Duration) (values map[string]string, empty []string) {

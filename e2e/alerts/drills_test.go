@@ -49,6 +49,7 @@ var drills = map[string]drill{
 		},
 	},
 	"dashboard":             {cluster: cluster.Options{Nodes: 2}, fault: compareSavings},
+	"dashboard-lost-node":   {cluster: cluster.Options{Nodes: 3}, fault: loseDownloadsOfANode},
 	"dashboard-passthrough": {cluster: cluster.Options{Nodes: 3}, fault: loadOnShortLivedMounts},
 	"denied-tenant": {
 		fault: func(s *site) func() {

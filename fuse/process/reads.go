@@ -17,8 +17,10 @@ const (
 	maxReaders = 4096
 	// readerIdleTime is how long a ReadMeter remembers a thread, and a process without open files.
 	readerIdleTime = 10 * time.Second
-	// maxCounterWait limits a wait for /proc, which blocks while a process is in execve.
-	maxCounterWait = 100 * time.Millisecond
+	// These limit the waits for /proc, which blocks while a process is in execve. An open waits longer, because its
+	// file would not be counted, and a busy machine delays the daemon too.
+	maxEstimateWait = 100 * time.Millisecond
+	maxFollowWait   = time.Second
 	// maxOverdueWaits bounds the reads of /proc that one ReadMeter leaves blocked.
 	maxOverdueWaits = 4
 	// Estimates take 1/estimateRest of the time, after a burst of estimateBurst.
@@ -94,7 +96,7 @@ func (m *ReadMeter) Follow(thread uint32) *Reader {
 	if r, isKnown := m.Known(thread); isKnown {
 		return r
 	}
-	m.briefly(func() {
+	m.briefly(maxFollowWait, func() {
 		var r *Reader
 		if id, err := m.proc.process(thread); err == nil {
 			r = m.follow(id, maxAncestors)
@@ -143,8 +145,8 @@ func (m *ReadMeter) follow(id uint32, ancestors int) *Reader {
 	return r
 }
 
-// briefly calls inspect, but waits only up to maxCounterWait for it. It does nothing while too many calls are overdue.
-func (m *ReadMeter) briefly(inspect func()) {
+// briefly calls inspect, but waits only up to limit for it. It does nothing while too many calls are overdue.
+func (m *ReadMeter) briefly(limit time.Duration, inspect func()) {
 	m.mu.Lock()
 	isBlocked := m.overdue >= maxOverdueWaits
 	m.mu.Unlock()
@@ -157,7 +159,7 @@ func (m *ReadMeter) briefly(inspect func()) {
 		m.overdue += n
 	}
 	done := make(chan struct{}, 2)
-	timer := time.AfterFunc(maxCounterWait, func() {
+	timer := time.AfterFunc(limit, func() {
 		countOverdue(1)
 		done <- struct{}{}
 	})
@@ -233,7 +235,7 @@ func (m *ReadMeter) Estimate() {
 	isIdle := len(m.readers) == 0 && len(m.threads) == 0
 	m.mu.Unlock()
 	if !isIdle {
-		m.briefly(m.estimate)
+		m.briefly(maxEstimateWait, m.estimate)
 	}
 }
 
@@ -287,7 +289,7 @@ func (m *ReadMeter) attribute(r *Reader, now counters, at time.Time) {
 	bytes := r.surplus + max(0, now.read-r.counters.read) + max(0, now.mapped-r.counters.mapped)
 	bytes = max(0, bytes-r.served)
 	var rounding int64
-	if r.hasClosed && now != r.counters {
+	if r.hasClosed {
 		rounding = counterUnit
 	}
 	for from := range activity.NumSources {

@@ -125,7 +125,7 @@ func TestBlockedProcessDelaysFewOpens(t *testing.T) {
 		for range 100 {
 			m.Follow(1)
 		}
-		if waited := time.Since(start); waited > maxOverdueWaits*maxCounterWait {
+		if waited := time.Since(start); waited > maxOverdueWaits*maxFollowWait {
 			t.Errorf("the opens have waited for %v", waited)
 		}
 		close(procs.blocked)
