@@ -135,7 +135,8 @@ func formatReport(dir string, r *report.MountStatus) string {
 		line("Origin sent", "%s for this mount, including what was fetched ahead", size(p.OriginBytes))
 	}
 	if p.GetReadBytes() > 0 {
-		line("Hit ratio", "%s%.0f%% of %s, which saved %s", about, 100*p.HitRatio, size(p.ReadBytes), size(p.SavedBytes))
+		line("Hit ratio", "%s%.0f%% of %s, which saved %s",
+			about, 100*p.HitRatio, size(p.ReadBytes), size(p.SavedBytes))
 	}
 	if p.GetCachedOpens() > 0 {
 		opens := max(p.Opens, p.CachedOpens) // the page cache's are counted at close

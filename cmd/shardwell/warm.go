@@ -123,7 +123,8 @@ func (o *warmOptions) bind(cmd *cobra.Command) {
 	f.StringSliceVar(&o.zones, "zones", nil, "act on these `ZONES` (comma-separated; default: the local node's)")
 	f.StringVar(&o.pin, "pin", "", "protect the data from eviction for `DURATION`; 0 removes pins")
 	f.Lookup("pin").NoOptDefVal = defaultPin
-	f.StringVar(&o.owner, "owner", "", "with --pin=0, remove the pins that this `USER` or @GROUP has on the directories")
+	f.StringVar(&o.owner, "owner", "",
+		"with --pin=0, remove the pins that this `USER` or @GROUP has on the directories")
 	f.IntVar(&o.replicas, "replicas", 1, "keep `N` copies in each zone, in different racks where possible")
 	f.BoolVar(&o.force, "force", false, "evict mounted data if the selection then fits; otherwise cache what fits")
 	f.IntVarP(&o.parallel, "parallel", "p", 0,

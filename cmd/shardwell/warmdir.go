@@ -137,8 +137,8 @@ func (o *warmOptions) releaseByName(cmd *cobra.Command, s streams, client *contr
 	return printApplied(s, status, warm.Unpin)
 }
 
-// tenantNamed returns the tenant for the value of --owner: a user's name or ID, @ and a team's, or a tenant as du --json
-// shows it.
+// tenantNamed returns the tenant for the value of --owner: a user's name or ID, @ and a team's, or a tenant as
+// du --json shows it.
 func tenantNamed(name string) (string, error) {
 	if name == "" || strings.Contains(name, "/") {
 		return name, nil

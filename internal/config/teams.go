@@ -43,8 +43,8 @@ func (t *Team) UnmarshalText(text []byte) error {
 	return nil
 }
 
-// GroupID returns the ID of a group that is given by its ID or by its name in /etc/group. A static binary cannot resolve
-// the names of a directory service.
+// GroupID returns the ID of a group that is given by its ID or by its name in /etc/group. A static binary cannot
+// resolve the names of a directory service.
 func GroupID(name string) (uint32, error) {
 	if gid, err := strconv.ParseUint(name, 10, 32); err == nil {
 		return uint32(gid), nil
