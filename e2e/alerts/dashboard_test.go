@@ -52,8 +52,8 @@ func compareSavings(s *site) (repair func()) {
 		want := max(0, read-sent()) / read
 		for view, got := range map[string]float64{
 			"the savings in the status":         statusSaved / read,
-			"the console's savings":             s.number(s.find(`saved</dt><dd>(.*?)<`, page)) / read,
-			"the console's hit ratio":           s.number(s.find(`Hit ratio</dt><dd>(.*?)%`, page)) / 100,
+			"the console's savings":             s.number(s.find(`saved</dt><dd>(?:≈ )?(.*?)<`, page)) / read,
+			"the console's hit ratio":           s.number(s.find(`Hit ratio</dt><dd>(?:≈ )?(.*?)%`, page)) / 100,
 			"the dashboard's savings":           s.number(panels["Origin bytes saved"]) / read,
 			"the dashboard's hit ratio":         s.number(panels["Hit ratio"]),
 			"the dashboard's hit ratio per job": s.number(panels["Lowest hit ratios"]),
@@ -80,16 +80,37 @@ func loadOnShortLivedMounts(s *site) (repair func()) {
 	s.awaitScrapes()
 	s.awaitScrapes()
 	panels, _ := s.queryDashboard(time.Hour) // the panels for single jobs can miss such mounts
-	measured := s.number(panels["Origin bytes saved"])
-	opened := s.number(panels["Opened with passthrough"])
+	saved := s.number(panels["Origin bytes saved"])
+	estimated := s.number(panels["Estimated reads"])
 	want := float64(int64(len(s.Nodes)*loads*size) - s.Origin.Requests().Of(origin.OpGet).Bytes())
-	s.t.Logf("saved %.0f MiB, and opened %.0f MiB with passthrough; by the origin's count %.0f MiB in all",
-		measured/(1<<20), opened/(1<<20), want/(1<<20))
-	// Each file has one owner, so at least one of the later nodes gets it from a peer. Prometheus extrapolates by
-	// one scrape, which is up to a tenth of this drill.
-	if measured < 0.9*size || opened == 0 || math.Abs(measured+opened-want) > 0.15*want {
+	s.t.Logf("saved %.0f MiB, with %.0f MiB of estimated reads; by the origin's count %.0f MiB",
+		saved/(1<<20), estimated/(1<<20), want/(1<<20))
+	// Prometheus extrapolates by one scrape, which is up to a tenth of this drill.
+	if estimated == 0 || math.Abs(saved-want) > 0.15*want {
 		s.t.Error("the dashboard is wrong")
 	}
+	return noRepair
+}
+
+// loseDownloadsOfANode reads the dataset once, while Prometheus gets nothing from one of the owners. The same happens
+// if a node stops between two scrapes.
+func loseDownloadsOfANode(s *site) (repair func()) {
+	s.mount()
+	s.awaitScrapes()
+	s.reconfigure(strings.Replace(s.config, ", "+s.Nodes[2].Host.IP+":7948", "", 1))
+	s.await("the node is not scraped", func() bool { return len(s.query("shardwell_mounts")) == 2 })
+	s.sh("cat DIR/* >/dev/null")
+	var panels map[string]string
+	s.await("the reads are scraped", func() bool {
+		read := s.query(fmt.Sprint("sum(shardwell_mount_read_bytes_total) >= ", files*fileBytes))
+		panels, _ = s.queryDashboard(time.Hour)
+		return len(read) > 0
+	})
+	s.t.Logf("saved %s bytes, with a hit ratio of %s", panels["Origin bytes saved"], panels["Hit ratio"])
+	if s.number(panels["Hit ratio"]) > 0.01 || s.number(panels["Origin bytes saved"]) > files*fileBytes/100 {
+		s.t.Error("data that was read once counts as saved")
+	}
+	s.reconfigure(s.config)
 	return noRepair
 }
 
