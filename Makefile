@@ -15,7 +15,7 @@ ARCHIVE := $(CURDIR)/bin/shardwell-image.tar
 
 LINT := go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.16.0
 ACTIONLINT := github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
-NFPM := github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.49.1
+NFPM := github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.49.2
 PROTOC_GEN_GO := google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12
 PROTOC_GEN_GO_GRPC := google.golang.org/grpc/cmd/protoc-gen-go-grpc@v1.6.2
 CONTROLLER_GEN := sigs.k8s.io/controller-tools/cmd/controller-gen@v0.23.0

@@ -47,7 +47,8 @@ func TestGoldenKeptCopyIsResumed(t *testing.T) {
 		t.Fatalf("%d files are kept, want 1", len(kept))
 	}
 	s := nodes.state(kept[0])
-	if s.key != objstore.TransientKey("run/RANDOM", "open") || s.version != "etag" || s.StoredSize != 100<<20 || s.Attached {
+	if s.key != objstore.TransientKey("run/RANDOM", "open") || s.version != versionOf("etag") || s.StoredSize != 100<<20 ||
+		s.isAttached() {
 		t.Errorf("the kept file is %+v", s)
 	}
 	if !objstore.IsTransient(s.key) || objstore.IsTransientFor(s.key, forOpenFile) {
@@ -66,7 +67,7 @@ func TestGoldenLeasesAreResumed(t *testing.T) {
 	}
 	holder := nodes.state(nodes.get(gofuse.FUSE_ROOT_ID)).Holder
 	claimed := nodes.byKey["run/new"]
-	if string(holder[:]) != "0123456789abcdef" || claimed == nil || !claimed.state.Claimed || !claimed.state.Exclusive {
+	if string(holder[:]) != "0123456789abcdef" || claimed == nil || claimed.state.creation != creationClaimed {
 		t.Errorf("the holder is %q, and the claimed file %+v", holder, claimed)
 	}
 }
