@@ -127,6 +127,7 @@ func (d *dataset) bill() float64 {
 
 // read opens and reads a file as the kernel would, and returns its size.
 func (f fixture) read(d *dataset, key string) (size int64, err error) {
+retry:
 	for err = ErrStale; err == ErrStale; {
 		e := Entry{Node: Node{ID: RootID}}
 		for name := range strings.SplitSeq(key, "/") {
@@ -135,7 +136,13 @@ func (f fixture) read(d *dataset, key string) (size int64, err error) {
 				next, ok = f.ns.PassDir(e.ID, name)
 			}
 			if !ok {
-				next = f.lookup(e.ID, name)
+				next, err = f.ns.Lookup(f.Context(), e.ID, name)
+			}
+			if !ok && err == ErrStale {
+				continue retry
+			}
+			if !ok && err != nil {
+				return 0, err
 			}
 			if next.ID == 0 {
 				return 0, nil

@@ -38,6 +38,7 @@ type directory struct {
 	history history
 	demand  [scopeKinds]*demand // nil if there is none
 	batch   timeBatch
+	times   timeSource
 	fetched bitset // see Namespace.SetFetched
 }
 

@@ -66,6 +66,26 @@ func TestDirectoryTimesAreCheap(t *testing.T) {
 	})
 }
 
+// Python's os.walk calls lstat for all subdirectories before it enters the first.
+func TestTimesOfSmallDirectoriesComeFromFewPages(t *testing.T) {
+	for files, maxLists := range map[int]int64{20: 10, 1300: 102} {
+		runDataset(t, ModeAuto, below("d/", grid(100, files)), func(f fixture, d *dataset) {
+			dirs := f.listPath("d")
+			d.lists.Store(0)
+			start := time.Now()
+			for _, dir := range dirs {
+				got, err := f.ns.StatWithTime(f.Context(), dir.ID, isStat)
+				if want := d.info(0).ModTime; err != nil || !got.ModTime.Equal(want) {
+					f.Fatalf("%s has time %v, want %v: %v", dir.Name, got.ModTime, want, err)
+				}
+			}
+			if lists := d.lists.Load(); lists > maxLists || time.Since(start) > 10*latency+2*pageLatency {
+				f.Errorf("%d files in each directory: %d LIST requests in %v", files, lists, time.Since(start))
+			}
+		})
+	}
+}
+
 func TestStatDuringListingOfTreeGetsRealTimes(t *testing.T) {
 	keys := grid(2000, 10)
 	runDataset(t, ModeAuto, keys, func(f fixture, d *dataset) {

@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"path"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -241,6 +242,34 @@ func (a *announcements) Changed(dir, name string) time.Time {
 	at, _ := a.times.Load(dir + name)
 	t, _ := at.(time.Time)
 	return t
+}
+
+// busyNotices says that all names changed at one time, as for a job that writes many files that are named like its input.
+type busyNotices struct {
+	noNotices
+	at atomic.Pointer[time.Time]
+}
+
+func (n *busyNotices) Changed(string, string) time.Time { return *n.at.Load() }
+
+func TestConstantNoticesCostNoMoreThanNoCache(t *testing.T) {
+	keys := numbered("d/%d.jpg", 600)
+	runDataset(t, ModeAuto, keys, func(f fixture, d *dataset) {
+		job{newRand(t), 8, 1000}.epoch(f, d, keys)
+		notices := new(busyNotices)
+		f.ns.src.Notices = notices
+		d.bill()
+		for i, key := range keys {
+			if i%3 == 0 {
+				notices.at.Store(new(time.Now()))
+				time.Sleep(50 * time.Millisecond)
+			}
+			f.wantSize(d, key, 1)
+		}
+		if bill := d.bill() / float64(len(keys)); bill > 1.05 {
+			f.Errorf("the bill is %.2f times that of no cache", bill)
+		}
+	})
 }
 
 // SEMANTICS F8: With `--consistency auto`, the default, every `open`, `stat` and listing shows the bucket as it was at

@@ -245,6 +245,9 @@ func (ns *Namespace) tryResolve(d *dirlog.Dir, name string) (result, bool) {
 		return result{}, false
 	}
 	r, ok := ns.resolver.cached(d, name)
+	if ok && r.missing() {
+		ok = ns.expiredAbove(d) == nil
+	}
 	return r, ok && !ns.src.hides(stateOf(d), r)
 }
 
@@ -266,6 +269,9 @@ func (ns *Namespace) Lookup(ctx context.Context, parent uint64, name string) (En
 		ns.renewer.hit(r)
 	}
 	r, err := ns.lookup(ctx, d, name)
+	if err == nil && r.missing() {
+		err = ns.checkPath(ctx, d)
+	}
 	if err == nil {
 		ns.renewer.fetched(r)
 		err = ns.src.reveal(ctx, stateOf(d), r)
@@ -296,34 +302,6 @@ func (ns *Namespace) lookup(ctx context.Context, d *dirlog.Dir, name string) (re
 		return result{ref: last}, nil
 	}
 	return r, nil
-}
-
-// PassDir returns the entry of a known directory without verifying it, or false if it cannot. It is for a caller that
-// is opening a file below the directory, because the lookup of that file verifies its path too. If the caller opens the
-// directory itself after all, it must call [Namespace.CheckDir].
-func (ns *Namespace) PassDir(parent uint64, name string) (Entry, bool) {
-	d := ns.src.Store.Known(parent)
-	if d == nil || !ns.src.lookupNeedsList() {
-		return Entry{}, false
-	}
-	dir, ok := findDir(d, name)
-	if !ok || d.Verified(dir.index).IsZero() || ns.src.hides(stateOf(d), result{ref: dir}) {
-		return Entry{}, false
-	}
-	return ns.entry(result{ref: dir}), true
-}
-
-// CheckDir returns [ErrStale] if a directory has ceased to exist, and otherwise the errors of [Namespace.Lookup].
-func (ns *Namespace) CheckDir(ctx context.Context, id uint64) error {
-	d, index := ns.src.Store.Owner(id)
-	if d == nil || !ns.src.lookupNeedsList() {
-		return nil
-	}
-	e, err := ns.Lookup(ctx, d.ID, string(d.View(index, false).Name))
-	if err == nil && e.ID != id {
-		return ErrStale
-	}
-	return err
 }
 
 // A Cursor holds the state that WaitDir and ReadDir keep while a program reads through a directory. The position is

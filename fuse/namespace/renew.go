@@ -3,6 +3,7 @@ package namespace
 import (
 	"context"
 	"errors"
+	"maps"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -18,10 +19,15 @@ import (
 // so they run in parallel, and other nodes send the same ones, so the cluster shares them.
 //
 // Each lookup that needs no request earns its page a credit, and each renewal costs the page its price. Renewals
-// therefore never cost more than they have saved.
+// therefore never cost more than they have saved. A part of the credit that a page does not need goes to a pool, which
+// pays for the pages that a job in sorted order has not reached yet.
 const (
-	// maxSavedRenewals limits the credit that lookups earn. It lets a page outlast a pause of twelve default TTLs.
-	maxSavedRenewals = 16
+	// maxSavedRenewals limits the credit that lookups earn for their own page or file.
+	maxSavedRenewals = 4
+	// The pool gets one in poolShare credits. That bounds the cost of pages that were listed, but are never used.
+	poolShare = 4
+	// freeTTLs is how long after the last lookup or open one page is renewed without credit.
+	freeTTLs = 10
 	// requestBytes is what a client without a cache reads with one GET request. Opening a large file earns a credit for
 	// each, up to maxOpenCredit, which renews a page for about a day.
 	requestBytes  = 8 << 20
@@ -35,9 +41,10 @@ const (
 // A renewal is a request that can be repeated to verify names.
 type renewal struct {
 	page  objstore.ListRequest
-	file  ref  // if set, the request is a HEAD for this file
-	price int  // in HEAD requests
-	whole bool // the page is a complete listing
+	file  ref        // if set, the request is a HEAD for this file
+	dir   *directory // if set, its pages are unknown, and it is listed once to find them
+	price int        // in HEAD requests
+	whole bool       // the page is a complete listing
 
 	// Guarded by renewer.mu.
 	at        time.Time // of the last response for a page
@@ -58,7 +65,8 @@ type renewer struct {
 	usedAt atomic.Int64  // of the last lookup or open, in Unix nanoseconds
 
 	mu        sync.Mutex            // no other lock is taken while it is held, except those of the directory log
-	paid      map[*renewal]struct{} // the pages that can pay for a renewal
+	pages     map[*renewal]struct{} // those that may still be valid
+	pool      int                   // in units of 1/poolShare credits
 	files     map[ref]*renewal
 	lastLarge *renewal // the page of the large file that was opened last
 	watch     outageWatch
@@ -68,7 +76,7 @@ type renewer struct {
 func newRenewer(src *source) *renewer {
 	return &renewer{
 		src: src, slots: make(chan struct{}, maxParallelListings),
-		paid: make(map[*renewal]struct{}), files: make(map[ref]*renewal),
+		pages: make(map[*renewal]struct{}), files: make(map[ref]*renewal),
 	}
 }
 
@@ -89,7 +97,7 @@ func (w *renewer) hit(r result) {
 	if r.missing() || r.ttl < 0 || r.view().Kind != tree.File {
 		return
 	}
-	page := stateOf(r.dir).pageOf(r.view().Name)
+	page := w.pageOf(r.ref)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.watch.add(r.ref)
@@ -99,6 +107,9 @@ func (w *renewer) hit(r result) {
 		return
 	}
 	page.lastUse = r.ref
+	if page.credit >= maxSavedRenewals*page.price {
+		w.addToPool(1)
+	}
 	w.earn(page, 1, maxSavedRenewals*page.price)
 }
 
@@ -120,7 +131,7 @@ func (w *renewer) opened(file ref) {
 		return
 	}
 	w.usedAt.Store(time.Now().UnixNano())
-	page := stateOf(file.dir).pageOf(v.Name)
+	page := w.pageOf(file)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	credit := int(min(v.Size/requestBytes, maxOpenCredit))
@@ -128,9 +139,15 @@ func (w *renewer) opened(file ref) {
 		w.earn(w.renewalOf(file), 1+credit, maxOpenCredit/pagePrice)
 		return
 	}
-	w.lastLarge = page
-	w.earn(page, credit, maxOpenCredit)
+	if page.dir == nil || page.price <= pagePrice+1 {
+		w.lastLarge = page
+	}
+	w.addToPool(credit)
+	w.earn(page, credit-credit/poolShare, maxOpenCredit)
 }
+
+// addToPool gives the pool its share of some credit. w.mu must be held.
+func (w *renewer) addToPool(credit int) { w.pool = min(w.pool+credit, maxOpenCredit*poolShare) }
 
 // renewalOf returns the renewal of one file, or nil if there are too many. w.mu must be held.
 func (w *renewer) renewalOf(file ref) *renewal {
@@ -147,8 +164,8 @@ func (w *renewer) earn(r *renewal, credit, limit int) {
 		return
 	}
 	r.credit = max(r.credit, min(r.credit+credit, limit))
-	if r.file.dir == nil && r.credit >= r.price {
-		w.paid[r] = struct{}{}
+	if r.file.dir == nil {
+		w.pages[r] = struct{}{}
 	}
 }
 
@@ -167,7 +184,7 @@ func (w *renewer) miss(file ref) bool {
 	if v.Kind != tree.File || !w.isEnabled() {
 		return false
 	}
-	page := stateOf(file.dir).pageOf(v.Name)
+	page := w.pageOf(file)
 	if page == nil {
 		return false
 	}
@@ -199,18 +216,23 @@ func (w *renewer) miss(file ref) bool {
 	return !isChanging
 }
 
-// run starts the renewals that are due, for as long as the mount is in use.
+// run starts the renewals that are due, for as long as the mount is in use or has valid pages.
 func (w *renewer) run() {
-	for backoff.Sleep(w.src.tasks.ctx, w.src.maxAge.file/renewalChecks) == nil {
-		isInUse := time.Since(time.Unix(0, w.usedAt.Load())) < w.period() || w.src.HasOpenFiles()
+	ttl := w.src.maxAge.file
+	for backoff.Sleep(w.src.tasks.ctx, ttl/renewalChecks) == nil {
+		unused := time.Since(time.Unix(0, w.usedAt.Load()))
+		isInUse := unused < w.period() || w.src.HasOpenFiles()
 		isDown := w.src.originDown()
 		w.mu.Lock()
-		renews := isInUse && (len(w.paid)+len(w.files) > 0 || w.lastLarge != nil)
-		if renews && !isDown {
+		if unused > freeTTLs*ttl {
+			w.lastLarge = nil
+		}
+		if isInUse && !isDown {
 			w.startDue()
 		}
-		needsProbe := w.watch.needsProbe(w.src.maxAge.file)
-		w.isRunning = renews || w.watch.first.dir != nil
+		w.forgetExpired()
+		needsProbe := w.watch.needsProbe(ttl)
+		w.isRunning = len(w.pages)+len(w.files) > 0 || w.watch.first.dir != nil
 		goesOn := w.isRunning
 		w.mu.Unlock()
 		if needsProbe {
@@ -222,30 +244,48 @@ func (w *renewer) run() {
 	}
 }
 
-// startDue starts the renewals that are due, and forgets those that have expired. The
-// next miss finds the credit of an expired page. w.mu must be held.
-func (w *renewer) startDue() {
-	ttl := w.src.maxAge.file
-	isDue := func(r *renewal, at time.Time) bool {
-		age := time.Since(at)
-		return age >= w.period() && age < ttl && !r.isRunning && !r.isBroken
+// forgetExpired forgets the renewals that would come too late. The next miss finds the credit of an expired page. w.mu
+// must be held.
+func (w *renewer) forgetExpired() {
+	hasExpired := func(r *renewal) bool { return time.Since(r.verified()) >= w.src.maxAge.file && !r.isRunning }
+	maps.DeleteFunc(w.pages, func(page *renewal, _ struct{}) bool { return hasExpired(page) })
+	maps.DeleteFunc(w.files, func(_ ref, r *renewal) bool { return hasExpired(r) || r.credit < r.price })
+}
+
+// verified returns the time from which the names of r age. renewer.mu must be held.
+func (r *renewal) verified() time.Time {
+	if r.file.dir != nil {
+		return r.file.dir.Verified(r.file.index)
 	}
-	for page := range w.paid {
-		if page.credit < page.price || time.Since(page.at) >= ttl {
-			delete(w.paid, page)
-		} else if isDue(page, page.at) {
+	return r.at
+}
+
+// startDue starts the renewals that are due and can be paid. w.mu must be held.
+func (w *renewer) startDue() {
+	isDue := func(r *renewal) bool {
+		age := time.Since(r.verified())
+		isTime := r.dir != nil || (age >= w.period() && age < w.src.maxAge.file)
+		return isTime && !r.isRunning && !r.isBroken
+	}
+	// A job survives an outage only with all its pages, so the pool pays for all that lack credit, or for none.
+	lacking := 0
+	for page := range w.pages {
+		if isDue(page) {
+			lacking += max(0, page.price-page.credit)
+		}
+	}
+	poolPays := w.pool >= lacking*poolShare
+	if poolPays {
+		w.pool -= lacking * poolShare
+	}
+	for page := range w.pages {
+		// One page is renewed even without credit, so that a slow job on a few shards survives an outage.
+		if isDue(page) && (poolPays || page.credit >= page.price || page == w.lastLarge) {
 			w.start(page)
 		}
 	}
-	// One page is renewed even without credit, so that a slow job on a few shards survives an outage.
-	if page := w.lastLarge; page != nil && isDue(page, page.at) {
-		w.start(page)
-	}
-	for file, r := range w.files {
-		verified := file.dir.Verified(file.index)
-		if r.credit < r.price || time.Since(verified) >= ttl {
-			delete(w.files, file)
-		} else if isDue(r, verified) {
+	for _, r := range w.files {
+		if isDue(r) && r.credit >= r.price {
 			w.start(r)
 		}
 	}
@@ -253,8 +293,14 @@ func (w *renewer) startDue() {
 
 // start sends r in the background. w.mu must be held.
 func (w *renewer) start(r *renewal) {
-	r.isRunning = true
 	r.credit = max(0, r.credit-r.price)
+	if r.dir != nil {
+		r.isBroken = true
+		s := scope{r.dir, oneDir}
+		w.src.tasks.Go(func() { w.walker.start(s, s.pages(), need{}) })
+		return
+	}
+	r.isRunning = true
 	w.src.tasks.Go(func() {
 		at, err := w.send(r)
 		w.mu.Lock()

@@ -26,13 +26,18 @@ func findPage(spans []span, name []byte) *renewal {
 	return spans[i].page
 }
 
-// pageOf returns the page that would list a file, or nil if that is unknown.
-func (d *directory) pageOf(name []byte) *renewal {
-	spans := d.spans.Load()
-	if spans == nil {
-		return nil
+// pageOf returns the page that would list a file, or nil if that is unknown. A restart keeps listings but not their
+// pages, so one renewal then stands for the whole directory.
+func (w *renewer) pageOf(file ref) *renewal {
+	d := stateOf(file.dir)
+	if d.spans.Load() == nil {
+		if d.listedAt().IsZero() || !w.src.Bucket.IsObjectStore() {
+			return nil
+		}
+		price := scope{d, oneDir}.pages() * (pagePrice + 1)
+		d.spans.CompareAndSwap(nil, &[]span{{page: &renewal{dir: d, price: price, at: time.Now()}}})
 	}
-	return findPage(*spans, name)
+	return findPage(*d.spans.Load(), file.view().Name)
 }
 
 // newPage returns the renewal for a page that was current at the given time, or nil if it cannot verify any file.
@@ -69,12 +74,17 @@ func (w *renewer) addSpan(d *directory, l *listing, page objstore.Page, r *renew
 		return // the page of the tree renews other directories too
 	}
 	d.spans.Store(&spans)
-	if len(old) == 0 || old[0].page == spans[0].page {
-		return
-	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if len(old) > 0 && old[0].page == spans[0].page {
+		w.earn(r, 0, 0)
+		return
+	}
+	for _, s := range spans {
+		w.earn(s.page, 0, 0)
+	}
 	for i, s := range old {
+		delete(w.pages, s.page)
 		heir := spans[min(i, len(spans)-1)].page
 		credit := s.page.credit
 		s.page.credit = 0
@@ -89,7 +99,10 @@ func (w *renewer) addSpan(d *directory, l *listing, page objstore.Page, r *renew
 
 // isListedWithTree reports whether a recursive listing has brought the spans, and has reached their directory's end.
 func isListedWithTree(spans []span) bool {
-	return len(spans) > 0 && spans[0].page.page.Delimiter == "" && spans[len(spans)-1].last == ""
+	if len(spans) == 0 || spans[0].page.dir != nil {
+		return false
+	}
+	return spans[0].page.page.Delimiter == "" && spans[len(spans)-1].last == ""
 }
 
 // renewPage verifies the known files on a page, and returns the page's time. A file that the page lacks just expires.

@@ -2,6 +2,7 @@ package namespace
 
 import (
 	"context"
+	"path"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -76,6 +77,73 @@ func TestNextEpochSurvivesOutage(t *testing.T) {
 			}
 		})
 	}
+}
+
+// failAll starts an outage, and expects that all keys stay readable.
+func (f fixture) failAll(d *dataset, keys []string) {
+	f.Helper()
+	f.ns.src.MaxStale = 24 * time.Hour
+	f.origin.set(down)
+	time.Sleep(3 * DefaultTTL)
+	for _, key := range keys {
+		if _, err := f.read(d, key); err != nil {
+			f.Fatalf("%s: %v", key, err)
+		}
+	}
+}
+
+func TestEpochInSortedOrderSurvivesOutage(t *testing.T) {
+	for name, c := range map[string]struct {
+		size  int64
+		pause time.Duration
+	}{"samples": {1, time.Second / 13}, "shards": {1 << 30, 10 * time.Second}} {
+		t.Run(name, func(t *testing.T) {
+			keys := grid(4, 1000)
+			runDataset(t, ModeAuto, keys, func(f fixture, d *dataset) {
+				d.write(c.size, keys...)
+				f.ns.src.Metadata = failingDataset{d, f.origin}
+				f.walk(RootID, "")
+				for _, key := range d.keys[:150*time.Second/c.pause] {
+					f.wantSize(d, key, c.size)
+					time.Sleep(c.pause)
+				}
+				f.failAll(d, keys)
+			})
+		})
+	}
+}
+
+func TestJobSurvivesOutageAfterRestart(t *testing.T) {
+	for files, size := range map[int]int64{40: 2 << 20, 2500: 1 << 30} {
+		keys := grid(1, files)
+		runDataset(t, ModeAuto, keys, func(f fixture, d *dataset) {
+			d.write(size, keys...)
+			f.ns.src.Metadata = failingDataset{d, f.origin}
+			f.walk(RootID, "")
+			stateOf(f.ns.src.knownDir(path.Dir(keys[0]) + "/")).spans.Store(nil) // only the log is kept
+			time.Sleep(2 * DefaultTTL)
+			for _, key := range keys[:13] {
+				f.wantSize(d, key, size)
+				time.Sleep(10 * time.Second)
+			}
+			f.failAll(d, keys)
+		})
+	}
+}
+
+func TestOpenFileDoesNotKeepAMountListingForever(t *testing.T) {
+	runDataset(t, ModeAuto, []string{"model"}, func(f fixture, d *dataset) {
+		d.write(2<<20, "model")
+		f.ns.src.HasOpenFiles = func() bool { return true }
+		f.walk(RootID, "")
+		f.wantSize(d, "model", 2<<20)
+		time.Sleep((freeTTLs + 2) * DefaultTTL)
+		d.bill()
+		time.Sleep(time.Hour)
+		if bill := d.bill(); bill > 0 {
+			f.Errorf("the mount costs %v", bill)
+		}
+	})
 }
 
 // An expired response from the node's cache is subject to the same rule as the mount's own record.

@@ -137,6 +137,20 @@ func (w *walker) start(s scope, pages int, n need) {
 	w.src.tasks.Go(func() { w.run(wk) })
 }
 
+// awaitPage pays for one more page of a scope, and waits for it.
+func (w *walker) awaitPage(ctx context.Context, s scope) {
+	if n := (need{kind: needProbe}); !w.pay(s, n) {
+		w.start(s, 1, n)
+	}
+	if wk, progress := w.activeWalk(s.dir); wk != nil {
+		select {
+		case <-progress:
+		case <-time.After(maxHeadWait):
+		case <-ctx.Done():
+		}
+	}
+}
+
 func (w *walker) run(wk *walk) {
 	ctx, cancel := context.WithCancel(w.src.tasks.ctx)
 	defer cancel()

@@ -227,6 +227,9 @@ func (w *walker) read(d *directory) {
 func (w *walker) record(d *directory, r result, n need) {
 	mark := w.src.changes.current()
 	notBefore := later(later(mark.lastWrite, *w.src.began.Load()), time.Now().Add(-w.src.maxAge.page))
+	if !r.missing() {
+		notBefore = later(notBefore, w.src.Notices.Changed(d.log.Prefix, string(r.view().Name)))
+	}
 	wouldExpireUnused := n.kind < needProbe && mark.mayRiseSoon()
 	if wouldExpireUnused || !d.isNewNeed(r, n, notBefore) {
 		return

@@ -67,8 +67,10 @@ func (s *OriginState) Probe() {
 	if s.since.IsZero() && s.Failing() {
 		s.since = time.Now()
 		s.Outages.Add(1)
-		close(s.begun)
-		s.begun = make(chan struct{})
+		if s.begun != nil {
+			close(s.begun)
+			s.begun = nil
+		}
 	}
 }
 

@@ -11,12 +11,8 @@ import (
 	"github.com/shardwell/shardwell/internal/write/notice/noticepb"
 )
 
-const (
-	// maxLogged bounds a log to about 1 MiB.
-	maxLogged = 16 << 10
-	// relevantAge exceeds the TTL of the mounts that use notices. A member is not sent older changes.
-	relevantAge = 70 * time.Second
-)
+// maxLogged bounds a log to about 1 MiB. Changes of any age matter, because metadata does not expire in an outage.
+const maxLogged = 16 << 10
 
 // A change says that something, of which only the hash is known, had changed by a time on this node's clock.
 type change struct {
@@ -30,7 +26,7 @@ type loggedChange struct {
 }
 
 // A changeLog holds the latest change of each hash. If it overflows, everything counts as changed when the dropped
-// entries did, which only costs requests. It is safe for concurrent use.
+// entries did. It is safe for concurrent use.
 type changeLog struct {
 	id     uint64 // tells its positions from those of any other log
 	isUsed atomic.Bool
@@ -101,7 +97,7 @@ func (l *changeLog) since(cursor *noticepb.Cursor) (*noticepb.Changes, *noticepb
 		return cmp.Compare(e.position, position)
 	})
 	for _, e := range l.entries[first:] {
-		if time.Since(e.at) < relevantAge && e.at.Equal(l.latest[e.hash]) {
+		if e.at.Equal(l.latest[e.hash]) {
 			encode(m, e.change)
 		}
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"path"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -16,9 +17,11 @@ import (
 
 const (
 	// maxNames is how many names of a directory a node announces one by one in namesPeriod. Further changes there are
-	// announced as changes of all its files, so that a job that writes millions does not flood the log.
+	// announced as changes of all similar names, so that a job that writes millions does not flood the log.
 	maxNames    = 32
 	namesPeriod = time.Minute
+	// nameGroups is the number of groups of similar names in a directory.
+	nameGroups = 256
 	// maxBusyDirs bounds the directories for which a node counts names.
 	maxBusyDirs = 4096
 )
@@ -32,7 +35,7 @@ type subject uint64
 const (
 	oneName  subject = iota // a file, or whether a directory exists
 	listing                 // of a directory
-	allNames                // directly in a directory
+	similar                 // the names of a directory that are in one group
 	allBelow                // everything in and below a directory
 )
 
@@ -42,6 +45,15 @@ func (b Bucket) hash(s subject, dir, name string) uint64 {
 	_, _ = d.WriteString(dir) // never fails
 	_, _ = d.WriteString(name)
 	return d.Sum64()
+}
+
+// groupOf groups names by their first byte and extension, which tend to differ between a job's input and its output.
+func groupOf(name string) string {
+	hash := xxhash.Sum64String(path.Ext(name))
+	if name != "" {
+		hash += uint64(name[0])
+	}
+	return strconv.FormatUint(hash%nameGroups, 10)
 }
 
 func (b Bucket) feed() *feed { return b.service.feeds[uint64(b.key)%feedCount] }
@@ -79,7 +91,7 @@ func (b Bucket) Announce(key string) {
 	dir, name := path.Split(strings.TrimSuffix(key, "/"))
 	hashes := []uint64{b.hash(oneName, dir, name), b.hash(listing, dir, "")}
 	if !b.service.busy.admit(hashes[1], hashes[0]) {
-		hashes[0] = b.hash(allNames, dir, "")
+		hashes[0] = b.hash(similar, dir, groupOf(name))
 	}
 	if strings.HasSuffix(key, "/") {
 		hashes = append(hashes, b.hash(allBelow, key, ""))
@@ -131,7 +143,7 @@ func (c Changes) Changed(dir, name string) time.Time {
 	if name == "" {
 		hashes = append(hashes, b.hash(listing, dir, ""))
 	} else {
-		hashes = append(hashes, b.hash(oneName, dir, name), b.hash(allNames, dir, ""))
+		hashes = append(hashes, b.hash(oneName, dir, name), b.hash(similar, dir, groupOf(name)))
 	}
 	for end := range len(dir) {
 		if dir[end] == '/' {

@@ -87,12 +87,29 @@ func TestFloodLosesNoChangeAndSparesOtherDirectories(t *testing.T) {
 				if got := changed(t, reader, "data/", "0.jpg").IsZero(); got != spares {
 					t.Errorf("%d directories: another directory is spared: %t", dirs, got)
 				}
+				if spares && !changed(t, reader, "out/0/", "1.jpg").IsZero() {
+					t.Error("a file of another kind counts as changed")
+				}
 				if n := len(reader.Bucket(weights).feed().log.latest); n > maxLogged {
 					t.Errorf("a log has %d entries", n)
 				}
 			}
 		})
 	}
+}
+
+// Metadata does not expire in an outage, so a node that has been idle since then needs old changes too.
+func TestIdleReaderLearnsOfOldChanges(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		services := newServices(t, 8)
+		services[0].Bucket(weights).Announce("latest")
+		time.Sleep(time.Hour)
+		for i, reader := range services {
+			if changed(t, reader, "", "latest").IsZero() {
+				t.Errorf("node %d does not know of the change", i)
+			}
+		}
+	})
 }
 
 func TestFirstChangeAnnouncesTheDirectoriesAboveTheMount(t *testing.T) {
