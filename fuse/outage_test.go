@@ -33,22 +33,25 @@ func TestRepeatedLookupWaitsOnce(t *testing.T) {
 	}
 }
 
-// SEMANTICS O5: While the origin is down, a read-only mount keeps cached files readable by using expired metadata,
-// unless it has `--consistency open`. The metadata must be younger than `--max-stale` (default 24 h), unless the
-// dataset is pinned.
+// SEMANTICS O5: While the origin is down, a read-only mount keeps cached files readable with the metadata that F12
+// allows, unless it has `--consistency open`. The metadata must be younger than `--max-stale` (default 24 h), unless
+// the dataset is pinned.
 func TestMountServesCachedEntriesDuringOutage(t *testing.T) {
 	shorttest.Skip(t)
-	const timeout = time.Second
+	const timeout, ttl = time.Second, 3 * time.Second
 	o := newOrigin()
 	o.put("d/f", []byte("cached"))
-	m := mount(t, o, func(c *Config) { c.Consistency.TTL, c.MetadataTimeout = 200*time.Millisecond, timeout })
+	m := mount(t, o, func(c *Config) { c.Consistency.TTL, c.MetadataTimeout = ttl, timeout })
 	names(t, m.path("d"))
 	if _, err := os.Stat(m.path("d/none")); !os.IsNotExist(err) {
 		t.Fatal(err)
 	}
-	<-time.After(400 * time.Millisecond)
 	endOutage := o.startOutage()
 	defer endOutage()
+	if _, err := os.Stat(m.path("other")); !errors.Is(err, syscall.EIO) { // the node notices the outage
+		t.Fatal(err)
+	}
+	<-time.After(ttl)
 	check := func() {
 		if got := content(t, m.path("d/f")); got != "cached" {
 			t.Errorf("d/f: %q", got)

@@ -42,7 +42,9 @@ def mixing(count: int, ranks_per_node: int, shards: int) -> None:
 
 
 def start(ranks: int, shards: int) -> None:
-    resource.setrlimit(resource.RLIMIT_NOFILE, (3 * ranks, 3 * ranks))
+    _, files = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files, files))
+    ranks = min(ranks, (files - 100) // 16 * 8)  # each connection has two ends, and each node eight ranks
     server = dist.TCPStore("127.0.0.1", 0, is_master=True, wait_for_workers=False)
     urls = [f"/data/{shard:06}.tar" for shard in range(shards)]
     dataset = shardwell.prefetch(wds.WebDataset(urls, shardshuffle=False), shuffle=True)

@@ -163,7 +163,7 @@ func TestBillOfSlowEpochs(t *testing.T) {
 	})
 }
 
-// sharedPages caches the pages of a dataset for several mounts, as a cluster does.
+// sharedPages caches the pages of a dataset for several mounts, and joins their requests, as a cluster does.
 type sharedPages struct {
 	*dataset
 	pages sync.Map // of sharedPage, by request
@@ -171,17 +171,22 @@ type sharedPages struct {
 
 type sharedPage struct {
 	objstore.Page
+	err       error
 	requested time.Time
+	done      chan struct{}
 }
 
 func (s *sharedPages) List(ctx context.Context, q objstore.Query, req objstore.ListRequest) (objstore.Page, time.Duration, error) {
 	cached, _ := s.pages.Load(req)
-	if p, ok := cached.(sharedPage); ok && time.Since(p.requested) < q.MaxAge {
-		return p.Page, time.Since(p.requested), nil
+	p, ok := cached.(*sharedPage)
+	if !ok || time.Since(p.requested) >= q.MaxAge {
+		p = &sharedPage{requested: time.Now(), done: make(chan struct{})}
+		s.pages.Store(req, p)
+		p.Page, _, p.err = s.dataset.List(ctx, q, req)
+		close(p.done)
 	}
-	page, age, err := s.dataset.List(ctx, q, req)
-	s.pages.Store(req, sharedPage{page, time.Now().Add(-age)})
-	return page, age, err
+	<-p.done
+	return p.Page, time.Since(p.requested), p.err
 }
 
 // Two nodes have listed a dataset at different times. One must adopt the other's pages, or both would go on listing.

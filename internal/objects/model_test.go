@@ -60,9 +60,9 @@ type tally struct {
 	needless                 []string // failures although the origin was at worst slow
 }
 
-// SEMANTICS O5: While the origin is down, a read-only mount keeps cached files readable by using expired metadata,
-// unless it has `--consistency open`. The metadata must be younger than `--max-stale` (default 24 h), unless the
-// dataset is pinned.
+// SEMANTICS O5: While the origin is down, a read-only mount keeps cached files readable with the metadata that F12
+// allows, unless it has `--consistency open`. The metadata must be younger than `--max-stale` (default 24 h), unless
+// the dataset is pinned.
 func TestRandomHistories(t *testing.T) {
 	count := *histories
 	if count == 0 {
