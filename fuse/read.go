@@ -141,6 +141,9 @@ func (f *readPath) read(
 	if progress.Consumed && h.thread != 0 {
 		f.next.Reading(f.pathOf(h.key), h.thread)
 	}
+	if (progress.Consumed || progress.Seeked) && prefetch.IsShard(h.key) {
+		f.direct.streamsShards.Store(!progress.Seeked)
+	}
 	h.sizes.Load().observe(in)
 	sendInPlace := func(parts [][]byte) {
 		f.stats.ReadBytes.Add(n)

@@ -4,6 +4,7 @@ import (
 	"path"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 	"unicode"
 
@@ -31,6 +32,8 @@ const (
 // cache, but needs a request for each read. The choice must be made before the first read. So a file is judged by how
 // an earlier one of its type was read, or else by its format. The zero value is ready to use.
 type directPolicy struct {
+	streamsShards atomic.Bool // a program has read most of a shard, and none has seeked in one since
+
 	mu     sync.Mutex
 	habits map[string]habit // by typeOf
 }

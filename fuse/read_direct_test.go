@@ -152,12 +152,33 @@ func TestOnlyStreamedFormatsSuggestLargeBuffers(t *testing.T) {
 	if _, err := os.ReadDir(d.mount.path("")); err != nil {
 		t.Fatal(err)
 	}
-	for extension, want := range map[string]int{".tar": 1 << 20, ".pt": 1 << 20, ".dat": 128 << 10} {
+	for extension, want := range map[string]int{".tar": 128 << 10, ".pt": 1 << 20, ".dat": 128 << 10} {
 		var stat unix.Stat_t
 		if err := unix.Stat(d.unread(extension), &stat); err != nil || int(stat.Blksize) != want {
 			t.Errorf("%s: st_blksize is %d, want %d; error %v", extension, stat.Blksize, want, err)
 		}
 	}
+}
+
+func TestBufferOfShardsFollowsTheirReaders(t *testing.T) {
+	d := newDirectFixture(t)
+	next := d.unread(".tar")
+	await := func(want int) {
+		t.Helper()
+		until(t, fmt.Sprint("st_blksize is ", want), func() bool {
+			var stat unix.Stat_t
+			return unix.Stat(next, &stat) == nil && int(stat.Blksize) == want
+		})
+	}
+	await(128 << 10)
+	if _, err := os.ReadFile(d.unread(".tar")); err != nil {
+		t.Fatal(err)
+	}
+	await(1 << 20)
+	if _, err := unix.Pread(openForTest(t, d.unread(".tar")), make([]byte, 512), int64(len(d.data))-512); err != nil {
+		t.Fatal(err)
+	}
+	await(128 << 10)
 }
 
 func TestFurtherReadersSharePages(t *testing.T) {

@@ -38,7 +38,7 @@ type directory struct {
 	history history
 	demand  [scopeKinds]*demand // nil if there is none
 	batch   timeBatch
-	times   timeSource
+	times   timeDemand
 	fetched bitset // see Namespace.SetFetched
 }
 

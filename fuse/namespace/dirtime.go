@@ -28,14 +28,12 @@ type timeBatch struct {
 	next uint32 // the first subdirectory after them that needed its time
 }
 
-// A timeSource says how to get the times of many subdirectories.
-type timeSource uint8
-
-const (
-	timesUntried  timeSource = iota
-	timesFromTree            // one recursive page brings more of them than a batch of requests does
-	timesFromEach
-)
+// A timeDemand counts the requests for the times of a directory's subdirectories since a program read it.
+type timeDemand struct {
+	readAt    int64 // see directory.readAt
+	requests  int
+	isSettled bool // a recursive listing brings no further times, or fewer than a batch of requests does
+}
 
 // firstFileTime returns the time of the first key in the first page of a directory. It returns false if that may not be
 // the directory's time: listings do not show the time of a directory marker, or of a directory in a file system.
@@ -116,39 +114,26 @@ func (ns *Namespace) StatWithTime(ctx context.Context, id uint64, isOpening func
 // listTimes lists one more page of the tree above the directory r, if a program is asking for the times of many
 // subdirectories and they may be small. It returns true if the page has brought the time of r.
 func (ns *Namespace) listTimes(ctx context.Context, r ref) bool {
-	parent := stateOf(r.dir)
-	parent.mu.Lock()
-	isSequence := parent.batch.size > 1 && parent.batch.next == r.index
-	tries := parent.times == timesFromTree || (parent.times == timesUntried && isSequence)
-	parent.mu.Unlock()
-	before := 0
-	if tries && ns.src.Bucket.IsObjectStore() {
-		before = ns.lister.neededTimes(r)
-	}
-	if before < minDirsPerPage {
+	if !ns.src.Bucket.IsObjectStore() || r.dir.Counts().Dirs < maxParallelListings {
 		return false
 	}
-	ns.walker.awaitPage(ctx, scope{parent, wholeTree})
-	after := ns.lister.neededTimes(r)
-	_, isNeeded := ns.lister.cachedTime(r)
+	parent := stateOf(r.dir)
 	parent.mu.Lock()
-	defer parent.mu.Unlock()
-	parent.times = timesFromEach
-	if !isNeeded && before-after >= maxParallelListings {
-		parent.times = timesFromTree
+	if readAt := parent.readAt.Load(); readAt != parent.times.readAt {
+		parent.times = timeDemand{readAt: readAt}
 	}
+	parent.times.requests++
+	isDue := parent.times.requests >= minProbes && !parent.times.isSettled
+	parent.mu.Unlock()
+	if !isDue {
+		return false
+	}
+	times := ns.walker.awaitPage(ctx, scope{parent, wholeTree})
+	parent.mu.Lock()
+	parent.times.isSettled = times < maxParallelListings
+	parent.mu.Unlock()
+	_, isNeeded := ns.lister.cachedTime(r)
 	return !isNeeded
-}
-
-// neededTimes counts the subdirectories from r on that need their time, as far as one page could reach.
-func (ls *lister) neededTimes(r ref) (count int) {
-	for i := r.index; i < min(r.dir.Len(), r.index+pageNames); i = r.dir.Seek(i + 1) {
-		sibling := ref{r.dir, i}
-		if _, needed := ls.cachedTime(sibling); needed && sibling.view().Kind == tree.Dir {
-			count++
-		}
-	}
-	return count
 }
 
 // nextTimeBatch returns r and the directories whose times to request with it. The batches double while a

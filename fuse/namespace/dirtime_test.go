@@ -2,6 +2,7 @@ package namespace
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -66,11 +67,14 @@ func TestDirectoryTimesAreCheap(t *testing.T) {
 	})
 }
 
-// Python's os.walk calls lstat for all subdirectories before it enters the first.
+// Python's os.walk calls lstat for all subdirectories, in reverse order, before it enters the first.
 func TestTimesOfSmallDirectoriesComeFromFewPages(t *testing.T) {
 	for files, maxLists := range map[int]int64{20: 10, 1300: 102} {
 		runDataset(t, ModeAuto, below("d/", grid(100, files)), func(f fixture, d *dataset) {
 			dirs := f.listPath("d")
+			if files == 20 {
+				slices.Reverse(dirs)
+			}
 			d.lists.Store(0)
 			start := time.Now()
 			for _, dir := range dirs {

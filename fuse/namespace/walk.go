@@ -46,6 +46,7 @@ type walk struct {
 	permits  chan struct{} // one for each page that may be requested
 	idle     *time.Timer   // ends the walk
 	awaited  atomic.Bool   // programs wait for names, so speed matters more than full pages
+	times    atomic.Int32  // see awaitPage
 	unsorted atomic.Bool   // the origin's recursive listings are unusable
 
 	// Guarded by walker.mu.
@@ -137,18 +138,22 @@ func (w *walker) start(s scope, pages int, n need) {
 	w.src.tasks.Go(func() { w.run(wk) })
 }
 
-// awaitPage pays for one more page of a scope, and waits for it.
-func (w *walker) awaitPage(ctx context.Context, s scope) {
+// awaitPage pays for one more page of a scope, and waits for it. It returns how many times of directories the page has
+// brought, or 0 if it is the last.
+func (w *walker) awaitPage(ctx context.Context, s scope) int {
 	if n := (need{kind: needProbe}); !w.pay(s, n) {
 		w.start(s, 1, n)
 	}
-	if wk, progress := w.activeWalk(s.dir); wk != nil {
-		select {
-		case <-progress:
-		case <-time.After(maxHeadWait):
-		case <-ctx.Done():
-		}
+	wk, progress := w.activeWalk(s.dir)
+	if wk == nil {
+		return 0
 	}
+	select {
+	case <-progress:
+	case <-time.After(maxHeadWait):
+	case <-ctx.Done():
+	}
+	return int(wk.times.Load())
 }
 
 func (w *walker) run(wk *walk) {
@@ -313,6 +318,10 @@ func (w *walker) listFlat(ctx context.Context, wk *walk, d *directory) (reached 
 				wk.unsorted.Store(true)
 				return errListEach
 			}
+			if page.Next == "" {
+				split.times = 0
+			}
+			wk.times.Store(split.times)
 			return err
 		})
 		if err != nil || req.Token == "" {

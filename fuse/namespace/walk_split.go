@@ -18,6 +18,7 @@ type splitter struct {
 
 	// A directory that begins on the current page may have had keys in the range of the previous one.
 	current, previous pageStamp
+	times             int32 // of subdirectories of the root, on the current page
 }
 
 // A pageStamp says how recent a page is.
@@ -90,6 +91,7 @@ func (s *splitter) add(page objstore.Page, stamp pageStamp) bool {
 	}
 	s.current = stamp
 	s.closed = 0
+	s.times = 0
 	for _, o := range page.Objects {
 		if !s.closeUntil(o.Key) || !s.insert(o) {
 			return false
@@ -149,7 +151,9 @@ func (s *splitter) insert(o objstore.Info) bool {
 		}
 		if src.generation(sub, s.previous) == sub.Generation() {
 			first := objstore.Page{Objects: []objstore.Info{o}}
-			src.observeTime(stateOf(sub), first, earlier(s.previous.at, s.current.at))
+			if src.observeTime(stateOf(sub), first, earlier(s.previous.at, s.current.at)) && len(s.open) == 2 {
+				s.times++
+			}
 		}
 	}
 }

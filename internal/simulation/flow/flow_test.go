@@ -141,6 +141,21 @@ func TestSoleReaderOfSlowResponsesKeepsItsLinkFull(t *testing.T) {
 	}
 }
 
+// One response for each of eight readers fills the link, but a single reader needs split requests again.
+func TestSoleReaderAfterACrowdKeepsItsLinkFull(t *testing.T) {
+	const blocks = 256
+	j := job{
+		origin: origin{24e6, 3e6, 50 * time.Millisecond}, nodes: 1, workers: 8,
+		shards: 1, shardBlocks: blocks, batchBlocks: blocks, parseRate: 1e9,
+	}
+	crowd := j.runAfter(nil, restoring, 1)
+	j.workers = 1
+	alone := j.run(restoring, 1).took
+	if took := j.runAfter(crowd, restoring, 1).took; took > alone*11/10 {
+		t.Errorf("the reader takes %v after the crowd, and %v without it", took, alone)
+	}
+}
+
 // Many restores behind one distant link finish as soon as it allows. Even if no queue shows that it is full, each
 // response gets a block within a fraction of the origin timeout.
 func TestManyRestoresShareADistantLink(t *testing.T) {

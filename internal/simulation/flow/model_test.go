@@ -102,11 +102,20 @@ type result struct {
 }
 
 // run returns when the last step has ended.
-func (j job) run(p policy, seed uint64) result {
+func (j job) run(p policy, seed uint64) result { return j.runAfter(nil, p, seed).result }
+
+// runAfter is like run, on nodes that have just finished an earlier job, if that is not nil.
+func (j job) runAfter(earlier *model, p policy, seed uint64) *model {
 	start := time.Unix(1, 0)
+	if earlier != nil {
+		start = earlier.now
+	}
 	m := &model{job: j, policy: p, random: rand.New(rand.NewPCG(seed, 0)), now: start, tick: 2 * time.Millisecond}
-	for range j.nodes {
+	for i := range j.nodes {
 		n := &node{window: window.New(geometry)}
+		if earlier != nil {
+			n.window = earlier.cluster[i].window
+		}
 		for range j.workers {
 			n.workers = append(n.workers, &worker{node: n, arrived: make([]bool, j.shards*j.shardBlocks)})
 		}
@@ -127,7 +136,7 @@ func (j job) run(p policy, seed uint64) result {
 		stepEnd = m.now.Add(j.step)
 	}
 	m.took = stepEnd.Sub(start)
-	return m.result
+	return m
 }
 
 func (m *model) advance() {
