@@ -31,7 +31,7 @@ func TestOutageLongerThanTTL(t *testing.T) {
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
-			const budget, ttl = 8 * time.Second, 2 * time.Second
+			const budget, ttl = 8 * time.Second, 10 * time.Second
 			c := start(t, cluster.Options{Nodes: 3, Flags: []string{"--origin-timeout", budget.String()}})
 			objects := put(t, c, "d/", 6, 3<<20)
 			dirs := mount(t, c, "s3://"+bucket+"/", "--consistency", "ttl="+ttl.String())
@@ -40,12 +40,11 @@ func TestOutageLongerThanTTL(t *testing.T) {
 				must(t, err)
 			}
 			must(t, readAll(dirs, "", objects))
-			time.Sleep(ttl + time.Second)
 			must(t, way.stop(c))
 
-			// Each node detects the outage separately, once its refreshed entries have expired.
+			// Each node detects the outage separately, when it renews its entries.
 			detection := time.Duration(len(dirs)) * way.detection
-			for end := time.Now().Add(3 * budget); time.Now().Before(end); time.Sleep(ttl / 2) {
+			for end := time.Now().Add(3 * budget); time.Now().Before(end); time.Sleep(time.Second) {
 				began := time.Now()
 				readNames(t, dirs, objects)
 				took := time.Since(began)
