@@ -4,9 +4,10 @@ import (
 	"fmt"
 	"testing"
 	"time"
-	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/shardwell/shardwell/base/aiotest"
 )
 
 const (
@@ -14,55 +15,15 @@ const (
 	asyncReadBytes = 64 << 10
 )
 
-// An aioRequest is struct iocb, whose zero opcode is a read.
-type aioRequest struct {
-	data             uint64
-	_                uint64
-	opcode, priority uint16
-	fd               uint32
-	buffer, bytes    uint64
-	offset           int64
-	_                [2]uint64
-}
-
-// An aioEvent is struct io_event.
-type aioEvent struct {
-	data, request uint64
-	result, _     int64
-}
-
 // readAsync submits asyncReads reads at once, as libaio does, and checks their results.
 func readAsync(path string) error {
-	fd, err := unix.Open(path, unix.O_RDONLY|unix.O_DIRECT, 0)
+	offsets := make([]int64, asyncReads)
+	for i := range offsets {
+		offsets[i] = int64(i * asyncReadBytes)
+	}
+	p, err := aiotest.Read(path, offsets, asyncReadBytes)
 	if err != nil {
 		return err
-	}
-	p, err := unix.Mmap(-1, 0, asyncReads*asyncReadBytes, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
-	if err != nil {
-		return err
-	}
-	var queue uintptr
-	if _, _, errno := unix.Syscall(unix.SYS_IO_SETUP, asyncReads, uintptr(unsafe.Pointer(&queue)), 0); errno != 0 {
-		return fmt.Errorf("io_setup: %w", errno)
-	}
-	requests := make([]*aioRequest, asyncReads)
-	for i := range requests {
-		buffer := uintptr(unsafe.Pointer(&p[i*asyncReadBytes]))
-		requests[i] = &aioRequest{fd: uint32(fd), buffer: uint64(buffer), bytes: asyncReadBytes, offset: int64(i * asyncReadBytes)}
-	}
-	if _, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, queue, asyncReads, uintptr(unsafe.Pointer(&requests[0]))); errno != 0 {
-		return fmt.Errorf("io_submit: %w", errno)
-	}
-	for done := 0; done < asyncReads; {
-		var event aioEvent
-		n, _, errno := unix.Syscall6(unix.SYS_IO_GETEVENTS, queue, 1, 1, uintptr(unsafe.Pointer(&event)), 0, 0)
-		switch {
-		case errno == unix.EINTR:
-		case errno != 0 || n != 1 || event.result != asyncReadBytes:
-			return fmt.Errorf("io_getevents: %d events, %d bytes, errno %d", n, event.result, errno)
-		default:
-			done++
-		}
 	}
 	for off := range p {
 		if p[off] != byteAt(int64(off)) {

@@ -1,9 +1,11 @@
 package main
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"net/http"
 	"os/exec"
 	"path/filepath"
@@ -11,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/shardwell/shardwell/base/aiotest"
 	"github.com/shardwell/shardwell/e2e/cluster"
 	"github.com/shardwell/shardwell/e2e/dataset"
 	"github.com/shardwell/shardwell/e2e/origin"
@@ -235,6 +238,39 @@ func (b *bench) compareSecondRead() error {
 				}
 				t.record(name, time.Since(start).Seconds(), "s", c.Origin.Requests().String())
 			}
+			return nil
+		})
+	})
+}
+
+// compareDirectReads reads random blocks of an uncached file 30 ms away, with 32 asynchronous reads in flight.
+func (b *bench) compareDirectReads() error {
+	const inFlight, batches, size = 32, 8, 256 << 10
+	store := origin.NewMemory()
+	data := putTiled(store, "large.bin", 4<<30)
+	return b.compare(func(t *trial) error {
+		return with(buildCluster(t.build, 1, store), func(c *cluster.Cluster) error {
+			c.Origin.SetProfile(origin.Profile{FirstByte: 30 * time.Millisecond})
+			mounts, err := mountOnAll(c)
+			if err != nil {
+				return err
+			}
+			var offsets []int64
+			for _, block := range rand.New(rand.NewPCG(seed, 0)).Perm(int(data.Size / size))[:inFlight*batches] {
+				offsets = append(offsets, int64(block)*size)
+			}
+			want := make([]byte, size)
+			start := time.Now()
+			for batch := range slices.Chunk(offsets, inFlight) {
+				got, err := aiotest.Read(filepath.Join(mounts[0], "large.bin"), batch, size)
+				if err != nil {
+					return err
+				}
+				if _, err := data.ReadAt(want, batch[0]); err != nil || !bytes.HasPrefix(got, want) {
+					return errors.Join(fmt.Errorf("wrong bytes at %d", batch[0]), err)
+				}
+			}
+			t.record("direct_reads", time.Since(start).Seconds(), "s", c.Origin.Requests().String())
 			return nil
 		})
 	})

@@ -36,13 +36,9 @@ func (b *bench) sizing() error {
 		if err != nil {
 			return err
 		}
-		images := sizingSet{prefix: "/images", unit: "small_file", units: sizingSmallFiles}
-		for i := range sizingSmallFiles {
-			key := fmt.Sprintf("images/%06d.jpg", i)
-			images.keys = append(images.keys, key)
-			if err := s.add(key, filepath.Join(s.dir, "image"), writeImage); err != nil {
-				return err
-			}
+		images, err := addSizingImages(s)
+		if err != nil {
+			return err
 		}
 		return b.compare(func(t *trial) error {
 			cores, err := shards.cores(s, t.build, "--peer-plaintext-data")
@@ -65,6 +61,29 @@ func (b *bench) compareCores() error {
 			return err
 		})
 	})
+}
+
+// compareSmallFiles measures the daemons' CPU time for a small file from each source.
+func (b *bench) compareSmallFiles() error {
+	return withFileStore(func(s *fileStore) error {
+		images, err := addSizingImages(s)
+		if err != nil {
+			return err
+		}
+		return b.compare(func(t *trial) error { return images.measure(s, t) })
+	})
+}
+
+func addSizingImages(s *fileStore) (sizingSet, error) {
+	images := sizingSet{prefix: "/images", unit: "small_file", units: sizingSmallFiles}
+	for i := range sizingSmallFiles {
+		key := fmt.Sprintf("images/%06d.jpg", i)
+		images.keys = append(images.keys, key)
+		if err := s.add(key, filepath.Join(s.dir, "image"), writeImage); err != nil {
+			return images, err
+		}
+	}
+	return images, nil
 }
 
 func addSizingShards(s *fileStore) (sizingSet, error) {
