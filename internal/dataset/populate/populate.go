@@ -3,6 +3,10 @@
 // The writing node inserts each chunk into its own cache. It then offers the chunk to its holders, which are the
 // members that should store it, and they pull it from the writing node. The origin is never read, and a failure costs
 // only a later cache miss.
+//
+// Members learn of a new ring at different times. A writer may therefore offer a chunk to a node that has begun to
+// drain, or to a new holder that does not know its role yet. The receiver reports that, and the writer repeats the
+// offer a little later, to the holders in its ring at that time.
 package populate
 
 import (
@@ -11,6 +15,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -36,6 +41,10 @@ const (
 	maxQueuedChunks = 1 << 16
 	// maxRecentSaves covers the files that a node saves before a program renames their directory.
 	maxRecentSaves = 4096
+	// An offer is repeated up to maxRepeats times while the members disagree about the holders. The delays double from
+	// firstRepeatDelay, and add up to 8 s. Each is below maxHoldTime, so the file stays held.
+	maxRepeats       = 5
+	firstRepeatDelay = 250 * time.Millisecond
 )
 
 // A Populator caches newly written objects and offers their chunks to the holders. It is safe for concurrent use.
@@ -56,7 +65,12 @@ type sendFunc func(ctx context.Context, obj chunk.Object, index uint32) error
 type queuedChunk struct {
 	obj   chunk.Object
 	index uint32
+
+	repeats int // earlier offers that ended with errRingChanged
 }
+
+// errRingChanged reports that a chunk's holders may differ from the members that it was offered to.
+var errRingChanged = errors.New("the ring is changing")
 
 // New returns a populator for the objects that this node writes. [Populator.Run] will have at most the given number of
 // offers in flight. An offer is a request that asks a chunk's holders to pull the chunk from this node.
@@ -78,11 +92,16 @@ func (p *Populator) InBackground() *Populator {
 
 func (p *Populator) enqueue(_ context.Context, obj chunk.Object, index uint32) error {
 	p.held.addUsers(obj, 1)
+	return p.push(&queuedChunk{obj: obj, index: index})
+}
+
+// push queues a chunk that counts as a user of its held file.
+func (p *Populator) push(c *queuedChunk) error {
 	select {
-	case p.queue <- &queuedChunk{obj, index}:
+	case p.queue <- c:
 		return nil
 	default:
-		p.held.addUsers(obj, -1)
+		p.held.addUsers(c.obj, -1)
 		return errors.New("too many chunks await their holders")
 	}
 }
@@ -96,8 +115,7 @@ func (p *Populator) Run(ctx context.Context) {
 		select {
 		case c := <-p.queue:
 			group.Go(func() error {
-				p.logFailure(c.obj, p.offer(ctx, c.obj, c.index, false))
-				p.held.addUsers(c.obj, -1)
+				p.offerQueued(ctx, c)
 				return nil
 			})
 		case <-ctx.Done():
@@ -105,6 +123,28 @@ func (p *Populator) Run(ctx context.Context) {
 			return
 		}
 	}
+}
+
+// offerQueued offers a chunk from the queue, and repeats that later if the ring is changing.
+func (p *Populator) offerQueued(ctx context.Context, c *queuedChunk) {
+	if c.repeats > 0 && slices.Contains(p.holders(c.obj, c.index), p.store.Policy.Self) {
+		p.store.Keep(c.obj, evict.Arrival{Cause: evict.Move}) // it may have been inserted as a copy
+	}
+	err := p.offer(ctx, c.obj, c.index, false)
+	if errors.Is(err, errRingChanged) && c.repeats < maxRepeats {
+		p.repeatLater(c)
+		return
+	}
+	p.logFailure(c.obj, err)
+	p.held.addUsers(c.obj, -1)
+}
+
+// repeatLater calls push after a delay, during which other offers proceed.
+func (p *Populator) repeatLater(c *queuedChunk) {
+	delay := firstRepeatDelay << c.repeats
+	c.repeats++
+	p.held.addUsers(c.obj, 0) // renews the hold
+	time.AfterFunc(delay, func() { p.logFailure(c.obj, p.push(c)) })
 }
 
 func (p *Populator) open(obj chunk.Object) (*cache.File, error) {
@@ -195,32 +235,54 @@ func (p *Populator) logFailure(obj chunk.Object, err error) {
 	}
 }
 
-// offerNow waits until the holders have pulled a chunk. If a holder is busy, offerNow queues the chunk instead.
+// offerNow waits until the holders have pulled a chunk. If a holder is busy or the ring is changing, offerNow queues
+// the chunk instead.
 func (p *Populator) offerNow(ctx context.Context, obj chunk.Object, index uint32) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, pullTimeout, rpc.ErrNoResponse)
 	defer cancel()
-	if p.offer(ctx, obj, index, true) == nil {
+	err := p.offer(ctx, obj, index, true)
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, errRingChanged):
+		p.held.addUsers(obj, 1)
+		p.repeatLater(&queuedChunk{obj: obj, index: index})
 		return nil
 	}
 	return p.enqueue(ctx, obj, index)
 }
 
-// offer has each holder of a chunk pull it. A holder's refusal is final, and only logged.
-func (p *Populator) offer(ctx context.Context, obj chunk.Object, index uint32, urgent bool) (err error) {
-	policy := p.store.Policy
-	items := []pull.Item{{Object: obj, Chunks: []uint32{index}}}
-	req := pull.Request{Op: pull.Populate, Source: policy.Self, Items: items, Urgent: urgent}
+// holders returns the members that should store a chunk, according to this node's ring.
+func (p *Populator) holders(obj chunk.Object, index uint32) []string {
 	key := p.layout.Key(obj, obj.ID(), index)
-	for _, holder := range dataset.LiveHolders(p.layout.Table(), key, policy.Replicas(obj)) {
-		if holder == policy.Self || ctx.Err() != nil {
+	return dataset.LiveHolders(p.layout.Table(), key, p.store.Policy.Replicas(obj))
+}
+
+// offer has each holder of a chunk pull it. The error matches errRingChanged if a member denies being a holder, or the
+// holders change meanwhile. Any other refusal is final, and only logged.
+func (p *Populator) offer(ctx context.Context, obj chunk.Object, index uint32, urgent bool) (err error) {
+	self := p.store.Policy.Self
+	items := []pull.Item{{Object: obj, Chunks: []uint32{index}}}
+	req := pull.Request{Op: pull.Populate, Source: self, Items: items, Urgent: urgent}
+	holders := p.holders(obj, index)
+	isDenied := false
+	for _, holder := range holders {
+		if holder == self || ctx.Err() != nil {
 			continue
 		}
 		failed := p.pull.Call(ctx, holder, req, func(progress pull.Progress) {
-			if len(progress.Results) > 0 && progress.Results[0].Reason != "" {
-				p.logFailure(obj, fmt.Errorf("member %s: %s", holder, progress.Results[0].Detail))
+			for _, result := range progress.Results {
+				if result.Reason == pull.NotCached {
+					isDenied = true
+				} else if result.Reason != "" {
+					p.logFailure(obj, fmt.Errorf("member %s: %s", holder, result.Detail))
+				}
 			}
 		})
 		err = errors.Join(err, failed)
+	}
+	if isDenied || !slices.Equal(holders, p.holders(obj, index)) {
+		return errors.Join(err, errRingChanged)
 	}
 	return err
 }

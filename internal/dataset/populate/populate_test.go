@@ -16,6 +16,7 @@ import (
 	"github.com/shardwell/shardwell/objstore/chunk"
 	"github.com/shardwell/shardwell/peer/health"
 	"github.com/shardwell/shardwell/peer/member"
+	"github.com/shardwell/shardwell/peer/ring"
 )
 
 // A busyStore yields to readers for a minute before each fetch.
@@ -108,4 +109,67 @@ func TestFileIsHeldUntilItsLastOfferOrATimeout(t *testing.T) {
 			t.Error("a file is open after the stop")
 		}
 	})
+}
+
+// A keepingStore counts the chunks that arrive, or are kept, while their node knows that it holds them.
+type keepingStore struct {
+	*datasettest.Node
+	owned atomic.Int64
+}
+
+func (s *keepingStore) Fetch(ctx context.Context, o chunk.Object, i uint32, a evict.Arrival, id chunk.Identity) error {
+	s.Keep(o, a)
+	return s.Node.Fetch(ctx, o, i, a, id)
+}
+
+func (s *keepingStore) Keep(o chunk.Object, _ evict.Arrival) {
+	if s.Policy.Owns(o, o.ID(), 0) {
+		s.owned.Add(1)
+	}
+}
+
+// n0 saves a file while n1 drains into n2. One of the nodes learns of the drain a second late.
+func TestSaveDuringADrainReachesTheNewOwner(t *testing.T) {
+	for _, late := range []string{"n0", "n2"} {
+		for _, background := range []bool{false, true} {
+			synctest.Test(t, func(t *testing.T) {
+				c := datasettest.New(3)
+				defer c.Close()
+				c.Update("n0", func(m *member.Member) { m.NoOwner = true })
+				c.Update("n2", func(m *member.Member) { m.NoOwner = true })
+				outdated := ring.NewHistory(1)
+				outdated.Push(c.History.Current())
+				c.Update("n1", func(m *member.Member) { m.NoOwner = true })
+				c.Update("n2", func(m *member.Member) { m.NoOwner = false })
+				time.AfterFunc(time.Second, func() { outdated.Push(c.History.Current()) })
+
+				var services []*pull.Service
+				var stores []*keepingStore
+				for _, n := range c.Nodes {
+					if n.ID == late {
+						n.Policy.Layout.Ring = outdated
+					}
+					store := &keepingStore{Node: n}
+					cfg := pull.Config{Health: health.New(health.Config{}), Endpoint: n.Endpoint, Policy: n.Policy, Store: store}
+					services = append(services, pull.New(cfg))
+					stores = append(stores, store)
+				}
+				local := &dataset.Store{Policy: c.Nodes[0].Policy}
+				p := New(services[0], local, 16, slog.New(slog.DiscardHandler))
+				if background {
+					p = p.InBackground()
+				}
+				go p.Run(t.Context())
+
+				obj := chunk.Object{Origin: "https://o", Bucket: "b", Key: "k", ETag: "e", Size: 100}
+				if err := p.send(t.Context(), obj, 0); err != nil {
+					t.Error(err)
+				}
+				time.Sleep(time.Minute)
+				if got := stores[2].owned.Load(); got != 1 || stores[2].Used() != obj.Size {
+					t.Errorf("%s is late, background %v: the new owner has taken the chunk %d times", late, background, got)
+				}
+			})
+		}
+	}
 }

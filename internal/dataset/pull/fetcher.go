@@ -114,12 +114,12 @@ func (f *fetcher) run(ctx context.Context) {
 		if f.Op == Fetch {
 			f.stats.CachedBytes.Add(cached)
 		}
-		if cached > 0 && f.Op != Populate {
-			f.cfg.Store.Keep(obj, f.arrival(item))
+		if cached > 0 {
+			f.keep(item)
 		}
 		f.record(cached, 0)
 		if len(result.Missing) == 0 {
-			f.record(0, 0, result)
+			f.record(0, 0, f.confirm(result))
 		}
 		state := &itemFetch{pending: len(result.Missing)}
 		for _, index := range result.Missing {
@@ -150,6 +150,25 @@ func (f *fetcher) run(ctx context.Context) {
 			})
 		}
 	}
+}
+
+// keep makes the stored chunks of an item count as if the batch had brought them.
+func (f *fetcher) keep(item Item) {
+	arrival := f.arrival(item)
+	if f.Op == Populate {
+		// The chunks may have arrived as copies, before the ring assigned them to this member. They may also have been
+		// read since, so they must not become an unread save.
+		arrival = evict.Arrival{Cause: evict.Move}
+	}
+	f.cfg.Store.Keep(item.Object, arrival)
+}
+
+// confirm returns the result of an item whose chunks are all stored.
+func (f *fetcher) confirm(stored Result) Result {
+	if f.Op == Populate && !f.holdsAll(stored.Item) {
+		return failure(stored.Item, errReassigned)
+	}
+	return stored
 }
 
 // survey passes the small objects that a Fetch has to load to Config.Survey. It also returns, by item, which ones it
@@ -216,7 +235,7 @@ func (f *fetcher) admit(ctx context.Context, obj chunk.Object, index uint32, sta
 		return errSkipped
 	case f.full.Load():
 		return cache.ErrNoSpace
-	case f.Op != Populate && !f.holds(obj, obj.ID(), index): // a write offers each chunk only once
+	case f.Op != Populate && !f.holds(obj, obj.ID(), index): // the writer's view may be the newer one
 		return errReassigned
 	case f.Op == Move && f.reloadCause == nil && accepts != nil && !(*accepts)(ctx, obj, index):
 		return cache.ErrNoSpace
@@ -237,6 +256,7 @@ func (f *fetcher) fetch(ctx context.Context, item Item, index uint32) error {
 		defer f.moveSlots.Release(1)
 	}
 	before := f.fetched.Load()
+	wasHolder := f.holds(obj, obj.ID(), index)
 	err := f.storeAcrossPauses(ctx, item, index)
 	deadline := time.Now().Add(spaceTimeout)
 	mayWait := f.Op == Fetch // otherwise a save or a drain is waiting
@@ -248,12 +268,15 @@ func (f *fetcher) fetch(ctx context.Context, item Item, index uint32) error {
 			err = f.storeAcrossPauses(ctx, item, index)
 		}
 	}
-	if err == nil && f.Op == Move && !f.holds(obj, obj.ID(), index) {
-		// The ring changed during the fetch, and this member may already have migrated its other chunks.
-		return errReassigned
-	}
+	isHolder := f.holds(obj, obj.ID(), index)
 	reason := ReasonFor(err)
 	switch {
+	case f.Op == Move && err == nil && !isHolder:
+		// The ring changed during the fetch, and this member may already have migrated its other chunks.
+		return errReassigned
+	case f.Op == Populate && (!wasHolder || !isHolder):
+		// At best, the chunk is stored as a copy. The writer offers it again.
+		return errReassigned
 	case err == nil:
 		f.fetched.Add(1)
 		f.originDown.Store(false)

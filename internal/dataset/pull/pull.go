@@ -51,7 +51,8 @@ const (
 	// Move copies chunks from Request.Source. Unless they are pinned, they replace only unused data. After a
 	// successful Move, the member is responsible for the chunks, and the source can drop its copy.
 	Move = pullpb.Operation_OPERATION_MOVE
-	// Populate copies chunks that the source has just written. It never reads the origin.
+	// Populate copies chunks that the source has just written. It never reads the origin. A member whose view
+	// assigns a chunk elsewhere stores it as a copy, and reports [NotCached].
 	Populate = pullpb.Operation_OPERATION_SEED
 )
 
