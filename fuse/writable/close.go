@@ -198,7 +198,9 @@ func (c closing) attempt(ctx context.Context, f file) (closeState, error) {
 	backup := &replacement{objects: c.fs.objects}
 	err := f.checkLeases(storeCtx, c.writer.Process)
 	if err == nil {
+		f.isLastClose = len(f.writers) == 1 && !c.staysOpen
 		err = f.storeFor(storeCtx, c.writer, c.rule(storeCtx, backup))
+		f.isLastClose = false
 	}
 	backup.finish(err)
 	switch {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/shardwell/shardwell/base/backoff"
+	"github.com/shardwell/shardwell/base/machinetest"
 	"github.com/shardwell/shardwell/fuse/writable/pattern"
 )
 
@@ -91,5 +92,31 @@ func TestRedirectedCommandsShareOneStore(t *testing.T) {
 	m.ok(m.python(`os.system("for i in 1 2 3 4 5; do head -c 1 /dev/zero; done >out")`).Run())
 	if n := m.stores.Load(); n != 1 {
 		t.Errorf("%d stores, want 1", n)
+	}
+}
+
+// The backend sends a file to the nodes that will serve it, unless it is a log that may grow.
+func TestFinishedOutputIsNotStoredAsALog(t *testing.T) {
+	for script, wantLog := range map[string]bool{
+		"seq 1000 >f":                   false,
+		"{ echo 1; seq 1000; } >f":      false,
+		"flock lock seq 1000 >f":        false,
+		"{ seq 1000; mv tmp f; } >tmp":  false,
+		"{ seq 1000; mv tmp f; } >>tmp": false,
+		"seq 1000 >>f":                  true,
+		"{ seq 1000; sync f; } >f":      true,
+		"seq 1000 >f; seq 1000 >>f":     true,
+		"{ seq 9; sync f; seq 9; } >f":  false,
+	} {
+		for _, shell := range []string{"sh", "bash"} {
+			t.Run(shell+" "+script, func(t *testing.T) {
+				machinetest.Need(t, machinetest.Program(shell), machinetest.Program("flock"))
+				m := newMount(t)
+				m.ok(m.python(`os.execvp(sys.argv[1], sys.argv[1:])`, shell, "-c", script).Run())
+				if isLog, _ := m.logs.Load("f"); isLog != wantLog {
+					t.Errorf("IsLog = %v, want %v", isLog, wantLog)
+				}
+			})
+		}
 	}
 }

@@ -30,14 +30,26 @@ func (f file) detectLog(w *writer, in *gofuse.WriteIn, data []byte) {
 	if s.Log {
 		return
 	}
-	isLog := in.Flags&syscall.O_APPEND != 0
+	isAppend := in.Flags&syscall.O_APPEND != 0
+	isLog := isAppend
 	isFirst := w.Stake != author || s.Size == 0
 	if !isLog && isFirst && bytes.IndexByte(data, 0) < 0 {
 		isLog = s.Redirected || f.isOnlyStream(in.Pid)
 	}
 	if isLog && f.fs.mayBeLog(s.key) {
-		f.update(func(s *state) { s.Log = true })
+		f.update(func(s *state) {
+			s.Log = true
+			s.isOutput = !isAppend
+		})
 	}
+}
+
+// mayGrow reports whether the file is a log that will probably be stored again after a store under key. A rename ends
+// a log, and so does the last close of a command's output.
+func (f file) mayGrow(key string) bool {
+	s := f.current()
+	isFinished := key != s.key || (s.isOutput && f.isLastClose)
+	return s.Log && !isFinished
 }
 
 func isStandardStream(fd int) bool { return fd == syscall.Stdout || fd == syscall.Stderr }

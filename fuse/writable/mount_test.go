@@ -39,6 +39,7 @@ type mount struct {
 	area   staging.Area
 	stores atomic.Int64
 	edits  atomic.Int64                                // stores that keep the KMS key
+	logs   sync.Map                                    // the IsLog of the latest store, by key
 	fault  atomic.Pointer[func(context.Context) error] // precedes each store
 	keys   atomic.Pointer[keyedOrigin]                 // replaces the writer of copies
 }
@@ -194,6 +195,7 @@ func (m *mount) Origin() (objstore.Writer, error) {
 
 func (m *mount) Store(ctx context.Context, f *staging.File, key, previous string) (objstore.Info, error) {
 	m.stores.Add(1)
+	m.logs.Store(key, f.IsLog)
 	if f.Saved.KeepsKey {
 		m.edits.Add(1)
 	}

@@ -33,6 +33,7 @@ type node struct {
 	failure  error         // of the first failed modification
 	// isSuperseded is set by the rule of a close, for a version whose writer opened the file later.
 	isSuperseded bool
+	isLastClose  bool      // a close that leaves no writer is storing the file
 	isOffered    bool      // core.serveRecall is running
 	nextUpload   time.Time // the earliest repetition of a failed periodic store
 

@@ -87,6 +87,7 @@ type state struct {
 	fileTime      int64   // the latest [objstore.Info.FileTime] that a lookup has found
 	hasChosenTime bool    // a program has set ModTime since the last change
 	gapless       int64   // the bytes from the start that have been written since the last store or truncation
+	isOutput      bool    // the Log was detected by a standard stream, and not by an append
 	isComplete    bool    // the killed writers had finished; see checkpoint.IsComplete
 	lostLease     error   // the result of core.fence for a writer that has opened the file
 	childKilledAt uint64  // the Changes when a process that had only inherited the empty file was killed

@@ -113,7 +113,7 @@ func (f file) sync(ctx context.Context, thread uint32) error {
 func (f file) newSave(target objstore.Info, rule replaceRule) *save {
 	begin := func() (end func()) {
 		f.update(func(s *state) { s.Storing = true })
-		f.staged.IsLog = f.current().Log
+		f.staged.IsLog = f.mayGrow(target.Key)
 		return f.content.admitReaders()
 	}
 	return &save{node: f.node, content: f.staged, of: f.current(), target: target, rule: rule, begin: begin}
