@@ -129,12 +129,11 @@ with open("stats.json", "w") as first, open(sys.argv[1] + "/stats.json", "w") as
 	useRotated = `cd work; cat latest/model.pt; test ! -e best; test ! -e first/state; mkdir -p latest/__pycache__`
 
 	// fillHub makes the calls of huggingface_hub, which moves a blob if it cannot link to it.
-	// It opens the file itself: text on standard output would be a log, which only the writing node caches.
 	fillHub = `mkdir -p work/models--org--name; cd work/models--org--name
 		revision=$(printf %040d 7)
 		mkdir -p blobs refs snapshots/$revision/onnx
 		download() {
-			seq $3 | flock blobs/$2.lock tee blobs/$2.incomplete >/dev/null
+			flock blobs/$2.lock seq $3 >blobs/$2.incomplete
 			mv blobs/$2.incomplete blobs/$2
 			ln -s $4/blobs/$2 snapshots/$revision/$1 || mv blobs/$2 snapshots/$revision/$1
 		}
