@@ -29,6 +29,8 @@ const (
 // pageBytes is the unit of max_pages. Tests change it.
 var pageBytes = os.Getpagesize()
 
+// newProtocol returns the server whose reply to INIT is saved. A daemon refuses to resume a mount if its own reply
+// would differ, so a new capability belongs in a call of accept.
 func newProtocol(fs gofuse.RawFileSystem, noPassthrough, writable bool, log *slog.Logger) *gofuse.ProtocolServer {
 	o := &gofuse.MountOptions{
 		Name:                     "shardwell",
@@ -51,8 +53,6 @@ func newProtocol(fs gofuse.RawFileSystem, noPassthrough, writable bool, log *slo
 		o.MaxWrite = largeWriteBytes
 		o.ExtraCapabilities |= gofuse.CAP_ATOMIC_O_TRUNC // a separate truncation would be stored at once
 		o.DisabledCapabilities |= gofuse.CAP_READDIRPLUS | gofuse.CAP_READDIRPLUS_AUTO | gofuse.CAP_DIRECT_IO_ALLOW_MMAP
-	} else {
-		o.ExtraCapabilities |= gofuse.CAP_ASYNC_DIO // see "Direct I/O" in docs/design/mounts.md
 	}
 	return gofuse.NewProtocolServer(fs, o)
 }
@@ -69,7 +69,9 @@ func (c *Conn) serveInit(req []byte) bool {
 		return false
 	}
 	if c.cfg.Writable {
-		acceptLocks(req, reply)
+		accept(req, reply, gofuse.CAP_POSIX_LOCKS|gofuse.CAP_FLOCK_LOCKS)
+	} else {
+		accept(req, reply, gofuse.CAP_ASYNC_DIO) // see "Direct I/O" in docs/design/mounts.md
 	}
 	_ = c.reply(reply)
 	c.Features.set(req, reply)
@@ -77,10 +79,10 @@ func (c *Conn) serveInit(req []byte) bool {
 	return true
 }
 
-// acceptLocks asks the kernel to send flock and fcntl locks to the server. The saved reply omits this, so a server can
-// resume a mount whether or not the two agree on it.
-func acceptLocks(req, reply []byte) {
-	offered := binary.NativeEndian.Uint32(req[initInFlags:]) & (gofuse.CAP_POSIX_LOCKS | gofuse.CAP_FLOCK_LOCKS)
+// accept enables those of the capabilities that the kernel offers. The saved reply omits them, so a server can resume
+// a mount whether or not the two agree on them.
+func accept(req, reply []byte, capabilities uint32) {
+	offered := binary.NativeEndian.Uint32(req[initInFlags:]) & capabilities
 	binary.NativeEndian.PutUint32(reply[initOutFlags:], binary.NativeEndian.Uint32(reply[initOutFlags:])|offered)
 }
 
