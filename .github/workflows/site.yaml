@@ -19,6 +19,10 @@ jobs:
     steps:
       - uses: actions/checkout@v5
         with: {persist-credentials: false}
+      - uses: actions/cache@v5
+        with:
+          path: .cache
+          key: site ${{ hashFiles('Makefile', '.python-version', 'deploy/site/requirements.txt') }}
       - run: make site
       - uses: actions/upload-pages-artifact@v4
         with: {path: bin/site/html}
