@@ -217,12 +217,30 @@ PYTHON ?= python3
 test-python: ## Run the Python package's tests with PYTHON=python3
 	cd deploy/python && $(PYTHON) -B -m unittest
 
+E2E_VENV = $(or $(CACHE),$(CURDIR)/.cache)/venv
+LATEST_PYTHON := 3.15
+LATEST_VENV = $(E2E_VENV)-$(LATEST_PYTHON)
+site_packages = $$($(1)/bin/python -c 'import site; print(site.getsitepackages()[0])')
+
+# This environment has only the packages that are compiled for one version of Python. It takes the others, with several
+# gigabytes of CUDA libraries, from the environment of e2e/setup. PYENV_VERSION overrides .python-version.
+$(LATEST_VENV)/installed: e2e/setup
+	./e2e/setup
+	PYENV_VERSION=$(LATEST_PYTHON) python$(LATEST_PYTHON) -m venv --clear $(@D)
+	$(@D)/bin/pip install -q --no-cache-dir --disable-pip-version-check --no-deps \
+		$$($(E2E_VENV)/bin/pip freeze | grep -iE '^(torch|numpy|pillow)==')
+	echo $(call site_packages,$(E2E_VENV)) >$(call site_packages,$(@D))/e2e.pth
+	touch $@
+
+test-python-latest: $(LATEST_VENV)/installed ## Run them with the latest Python, which must be installed (needs root)
+	$(MAKE) test-python PYTHON=$(LATEST_VENV)/bin/python
+
 e2e-setup: build
 	./e2e/setup
 
 e2e: e2e-setup ## Run the end-to-end tests (needs root)
 	SHARDWELL_BIN=$(CURDIR)/bin/shardwell ./e2e/run
-	$(MAKE) test-python PYTHON=$(or $(CACHE),$(CURDIR)/.cache)/venv/bin/python
+	$(MAKE) test-python PYTHON=$(E2E_VENV)/bin/python
 	$(E2E_GO) -C e2e/kubernetes test -count=1 -timeout 15m ./image ./chart
 
 # These packages share state between goroutines on the paths of reads and writes.
