@@ -399,13 +399,20 @@ soak: e2e-setup ## Run long generated tests, 100 kills, PROGRAMS=100 programs an
 		-programs $(PROGRAMS)
 	$(E2E_GO) -C e2e test -count=1 -timeout 0 -v ./stress -soak $(SOAK)
 
-e2e-controller: export KUBEBUILDER_ASSETS = $(CURDIR)/.cache/kubernetes/conda/bin
-e2e-controller: ## Test Datasets against a real API server (needs micromamba)
+# Selects the Kubernetes that build.sh has downloaded to the directory $(1).
+with_kubernetes = KUBEBUILDER_ASSETS=$(CURDIR)/.cache/kubernetes/$(1)/bin \
+	PATH="$(CURDIR)/bin:$(CURDIR)/.cache/kubernetes/$(1)/bin:$$PATH"
+
+# The test of permissions needs an admission policy, which Kubernetes 1.29 does not have by default.
+e2e-controller: ## Test Datasets against real API servers, including the oldest supported one (needs micromamba)
 	$(BUILD) -o bin/ ./cmd/...
 	./e2e/kubernetes/build.sh download_kubernetes
-	PATH="$(CURDIR)/bin:$$KUBEBUILDER_ASSETS:$$PATH" \
+	$(call with_kubernetes,conda) \
 		$(UNIT) -tags apiserver -timeout 30m -bench . -benchtime 1x ./cmd/shardwell-controller \
 		$(if $(BRIEF),-datasets 100 -nodes 250)
+	./e2e/kubernetes/build.sh download_oldest_kubernetes
+	$(call with_kubernetes,oldest) \
+		$(UNIT) -tags apiserver -run TestDatasets -skip TestDatasets/Permissions ./cmd/shardwell-controller
 
 ##@ Benchmarks (one JSON line per measure; BENCH_FLAGS="-rounds 1" shortens most)
 

@@ -30,6 +30,13 @@ download_kubernetes() {
 		etcd=3.4.16 kubernetes-helm=4.2.0 coredns=1.8.4
 }
 
+# The control plane of the oldest version that the chart's kubeVersion allows.
+download_oldest_kubernetes() {
+	rm -rf "$out/oldest"
+	micromamba create -q -y -p "$out/oldest" -c conda-forge kubernetes-{server,client}=1.29.4 \
+		etcd=3.4.16 kubernetes-helm=4.2.0
+}
+
 download_runtime() {
 	apt-get -qq update
 	apt-get -qq install -y --no-install-recommends nftables skopeo > /dev/null
@@ -87,6 +94,7 @@ build_manifests() {
 }
 
 step download_kubernetes
+[ -z "$only" ] || step download_oldest_kubernetes # only for make e2e-controller
 step download_runtime
 step build_base_images images/pause/*
 step build_controller_images tools/go.mod
