@@ -153,11 +153,17 @@ help: ## List the targets
 
 ##@ Test
 
-check: check-python check-go ## Run the linters, which also compile every suite
+check: check-python check-go check-fix ## Run the linters, which also compile every suite
 
 MODULES := . e2e e2e/demo e2e/kubeletclient e2e/kubernetes
 check-go: ## Lint the Go modules, with every build tag; MODULES=e2e selects one
 	status=0; for module in $(MODULES); do (cd $$module && $(LINT) run) || status=1; done; exit $$status
+
+BUILD_TAGS = $(shell sed -n '/build-tags:/{n;s/[][ ]//g;p;}' .golangci.yml)
+FIX_FLAGS = -diff
+check-fix: ## Show what go fix would modernize; FIX_FLAGS= applies it
+	status=0; for module in $(MODULES); do go -C $$module fix -tags $(BUILD_TAGS) $(FIX_FLAGS) ./... || status=1; done; \
+	exit $$status
 
 $(PYTHON_LINT)/installed: deploy/python/requirements-lint.txt
 	python3 -m venv $(@D)
