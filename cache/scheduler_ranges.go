@@ -45,8 +45,8 @@ func (q *rangeQueue) add(s chunk.Span) {
 
 // remove deletes the blocks of s.
 func (q *rangeQueue) remove(s chunk.Span) {
-	for i := len(q.spans) - 1; i >= 0; i-- {
-		if r := q.spans[i]; overlap(r, s) {
+	for i, r := range slices.Backward(q.spans) {
+		if overlap(r, s) {
 			rest := []chunk.Span{between(r.First, s.First), between(s.End(), r.End())}
 			rest = slices.DeleteFunc(rest, func(s chunk.Span) bool { return s.Count == 0 })
 			q.spans = slices.Replace(q.spans, i, i+1, rest...)

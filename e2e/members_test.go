@@ -2,6 +2,7 @@ package e2e_test
 
 import (
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
@@ -19,9 +20,7 @@ func TestEveryByteLeavesTheOriginOnce(t *testing.T) {
 	const size = 48 << 20
 	c := start(t, cluster.Options{Nodes: 3, Flags: []string{"--stripe-threshold", "16Mi"}})
 	objects := put(t, c, "d/", 6, size) // large enough to be placed by chunk
-	for k, v := range put(t, c, "d/small-", 40, 300_001) {
-		objects[k] = v
-	}
+	maps.Copy(objects, put(t, c, "d/small-", 40, 300_001))
 	c.Origin.Reset()
 	dirs := mount(t, c, "s3://"+bucket+"/d")
 	must(t, readAll(dirs, "d/", objects))

@@ -39,7 +39,7 @@ func TestStatusAndMetricsKeepTheirNames(t *testing.T) {
 			t.Errorf("status --json: %v in %s", err, r.Stdout)
 			continue
 		}
-		for _, field := range strings.Fields(fields) {
+		for field := range strings.FieldsSeq(fields) {
 			if _, ok := at[field]; !ok {
 				t.Errorf("status --json: no %q in %q: %v", field, path, at)
 			}

@@ -364,12 +364,13 @@ func (f *directoryFS) ListXAttr(cancel <-chan struct{}, h *gofuse.InHeader, dest
 	if !code.Ok() && code != gofuse.ENOSYS {
 		return 0, code
 	}
-	names := string(own[:n])
+	var names strings.Builder
+	names.Write(own[:n])
 	st := f.statusOf(f.conn().Context(h), f.describe(h.NodeId))
 	for _, attr := range []string{objstore.ACLXattr, objstore.DefaultACLXattr} {
 		if aclOf(st, attr) != "" {
-			names += attr + "\x00"
+			names.WriteString(attr + "\x00")
 		}
 	}
-	return copyXattr(dest, names)
+	return copyXattr(dest, names.String())
 }

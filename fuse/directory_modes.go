@@ -75,7 +75,7 @@ func (f writableDirectoryFS) settledStatus(h *gofuse.InHeader, n writable.Descri
 // chown that would decide who reads, and withholds the group's permissions from a later chmod.
 func (f writableDirectoryFS) ignoreOwner(in *gofuse.SetAttrIn, n writable.Description, st status) gofuse.Status {
 	if gid, hasGroup := in.GetGID(); hasGroup {
-		shown := f.shownAccess(n, st, access{Owner: gofuse.Owner{Gid: f.cfg.GID}})
+		shown := f.shownAccess(n, st, access{Gid: f.cfg.GID})
 		_, hasUser := in.GetUID()
 		st.hasOtherGroup = gid != shown.Gid && (!st.isKnown || gid != st.GID)
 		if st.hasOtherGroup && !isPublic(shown.mode, n.IsDir) && (!hasUser || isForGroup(shown.mode, n.IsDir)) {

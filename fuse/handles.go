@@ -177,7 +177,7 @@ func (t *handleTable) newHandle(in *gofuse.InHeader, obj chunk.Object) *handle {
 
 func makeHandle(fh uint64, in *gofuse.InHeader, obj chunk.Object) *handle {
 	return &handle{
-		Handle: handover.Handle{FH: fh, NodeID: in.NodeId, Unique: kernel.RequestID(in)},
+		FH: fh, NodeID: in.NodeId, Unique: kernel.RequestID(in),
 		object: obj, key: obj.Key, thread: in.Pid,
 	}
 }

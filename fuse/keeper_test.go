@@ -150,7 +150,7 @@ func serveKept(base string) error {
 		return err
 	}
 	o := keptOrigin(filepath.Join(base, "files"))
-	for _, key := range strings.Fields(os.Getenv("SHARDWELL_TEST_STUCK")) {
+	for key := range strings.FieldsSeq(os.Getenv("SHARDWELL_TEST_STUCK")) {
 		o.putSized(key, 1<<20)
 	}
 	if os.Getenv("SHARDWELL_TEST_UNBLOCK") != "" {

@@ -176,9 +176,9 @@ func MountOn(dir string) (MountEntry, bool, error) {
 	if err != nil {
 		return MountEntry{}, false, err
 	}
-	for i := len(all) - 1; i >= 0; i-- {
-		if all[i].Dir == dir {
-			return all[i], true, nil
+	for _, a := range slices.Backward(all) {
+		if a.Dir == dir {
+			return a, true, nil
 		}
 	}
 	return MountEntry{}, false, nil

@@ -38,7 +38,7 @@ func TestBusyOwnerIsRetried(t *testing.T) {
 		wg.Go(func() { // occupies the only stream for 0.8 s
 			client := transfer.NewClient(transfer.ClientConfig{Self: "x", Geometry: small, Security: c.security, Dial: c.net.dialer("x")})
 			defer client.Close()
-			req := transfer.Request{Request: chunk.Request{Object: c.object, ID: c.object.ID(), Level: levelRoot, Span: chunk.Span{Count: 8}}}
+			req := transfer.Request{Object: c.object, ID: c.object.ID(), Level: levelRoot, Span: chunk.Span{Count: 8}}
 			if err := client.Fetch(ctx, transfer.Target{ID: "n0", Addr: "n0:1"}, req, func(chunk.Block) error { return nil }); err != nil {
 				t.Error(err)
 			}

@@ -104,7 +104,7 @@ func TestRequestsToOneMember(t *testing.T) {
 			tt.prepare(c, f)
 			trace := new(activity.Trace)
 			trace.Set(activity.Origin)
-			owner := source{Member: Member{ID: "n0", Addr: "n0:1"}, level: levelRoot}
+			owner := source{ID: "n0", Addr: "n0:1", level: levelRoot}
 			err := f.request(activity.With(t.Context(), trace), owner)
 			cause, _ := trace.Current()
 			if !errors.Is(err, tt.want) || delivered != tt.delivered || (tt.blamed && cause != activity.Peers) {

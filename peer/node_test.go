@@ -166,9 +166,7 @@ func (n *node) startFlight(req chunk.Request) *flight {
 	}
 	req.Level = f.level
 	n.flights[index] = f
-	n.running.Add(1)
-	go func() {
-		defer n.running.Done()
+	n.running.Go(func() {
 		ctx, cancel := context.WithTimeout(n.ctx, 5*time.Minute)
 		defer cancel()
 		f.err = n.fetch(ctx, f, req, span)
@@ -178,7 +176,7 @@ func (n *node) startFlight(req chunk.Request) *flight {
 		}
 		n.mu.Unlock()
 		close(f.done)
-	}()
+	})
 	return f
 }
 

@@ -196,7 +196,7 @@ func (r *reclaimer) evictExactly(ctx context.Context, req request) {
 	}
 	if r.evictUntil(ctx, &r.owned, req, short) {
 		req.besideCopies = true // now short measures the space that is really free
-		r.evictUntil(ctx, &r.copies, request{Demand: evict.Demand{UpTo: evict.Copy}, exact: true}, short)
+		r.evictUntil(ctx, &r.copies, request{UpTo: evict.Copy, exact: true}, short)
 	}
 }
 

@@ -38,7 +38,7 @@ func (q request) room(l levels) Amount {
 
 // upTo returns a request that may evict the given class and lower ones.
 func (r *reclaimer) upTo(class evict.Class) request {
-	return request{Demand: evict.Demand{UpTo: class, Expiry: r.d.expiry()}}
+	return request{UpTo: class, Expiry: r.d.expiry()}
 }
 
 // victims holds the candidates of the latest search.

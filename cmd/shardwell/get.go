@@ -79,7 +79,7 @@ func runGet(ctx context.Context, s streams, cfg config.Resolved, uri, dir string
 	}
 	if client != nil {
 		defer client.Close()
-		return copyFrom(client, &reconnectingSource{source: client, reconnector: reconnector{s: s}})
+		return copyFrom(client, &reconnectingSource{source: client, s: s})
 	}
 	err = copyFrom(d, d.node)
 	if ctx.Err() == nil {

@@ -275,7 +275,7 @@ func TestGetWaitsForTheNode(t *testing.T) {
 		s := streams{err: io.Discard}
 		node := &restarting{fakeSource: fakeSource{"d/a": "alpha", "d/b": "beta", "d/c/d": "delta"}, begun: map[string]bool{}}
 		dir := t.TempDir()
-		g := &getter{from: &reconnectingSource{source: node, reconnector: reconnector{s: s}}, s: s}
+		g := &getter{from: &reconnectingSource{source: node, s: s}, s: s}
 		if err := g.all(t.Context(), "s3://b/d", dir); err != nil {
 			t.Fatal(err)
 		}

@@ -13,7 +13,7 @@ import (
 func TestNamespaceHasLimitedDatasets(t *testing.T) {
 	f := newFixture(t, nil)
 	create := func(namespace, name string) *v1alpha1.Dataset {
-		ds := &v1alpha1.Dataset{ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name}}
+		ds := &v1alpha1.Dataset{Namespace: namespace, Name: name}
 		f.expect("Create", f.api.Create(t.Context(), ds), nil)
 		return ds
 	}

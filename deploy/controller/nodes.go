@@ -84,7 +84,7 @@ func (r *reconciler) setLabels(ctx context.Context, dataset types.NamespacedName
 	}
 	var errs []error
 	patch := func(name, value string) {
-		node := metav1.PartialObjectMetadata{ObjectMeta: metav1.ObjectMeta{Name: name}}
+		node := metav1.PartialObjectMetadata{Name: name}
 		node.SetGroupVersionKind(corev1.SchemeGroupVersion.WithKind("Node"))
 		body := fmt.Appendf(nil, `{"metadata":{"labels":{%q:%s}}}`, key, value)
 		errs = append(errs, client.IgnoreNotFound(r.api.Patch(ctx, &node, client.RawPatch(types.MergePatchType, body))))

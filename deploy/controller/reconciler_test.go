@@ -14,7 +14,6 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/meta"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/client-go/tools/events"
 	"sigs.k8s.io/controller-runtime/pkg/client/fake"
@@ -56,13 +55,13 @@ func (f *fixture) Targets(context.Context) ([]string, error) {
 
 func keys(namespace, name, id string) *corev1.Secret {
 	return &corev1.Secret{
-		ObjectMeta: metav1.ObjectMeta{Namespace: namespace, Name: name},
-		Data:       map[string][]byte{"AWS_ACCESS_KEY_ID": []byte(id), "AWS_SECRET_ACCESS_KEY": []byte("hidden")},
+		Namespace: namespace, Name: name,
+		Data: map[string][]byte{"AWS_ACCESS_KEY_ID": []byte(id), "AWS_SECRET_ACCESS_KEY": []byte("hidden")},
 	}
 }
 
 func newFixture(t *testing.T, change func(*v1alpha1.DatasetSpec)) *fixture {
-	ds := &v1alpha1.Dataset{ObjectMeta: metav1.ObjectMeta{Namespace: testName.Namespace, Name: testName.Name, Generation: 1}}
+	ds := &v1alpha1.Dataset{Namespace: testName.Namespace, Name: testName.Name, Generation: 1}
 	ds.Spec.Source.URI, ds.Spec.Credentials.SecretName = "s3://data/images", "keys"
 	if change != nil {
 		change(&ds.Spec)
@@ -75,9 +74,9 @@ func newFixture(t *testing.T, change func(*v1alpha1.DatasetSpec)) *fixture {
 			Policy: tenant.Policy{NodeIdentity: []string{"other=*", "team=s3://data/image"}}},
 		api: fake.NewClientBuilder().WithScheme(ManagerOptions().Scheme).WithStatusSubresource(ds).WithObjects(
 			ds, keys("team", "keys", "first"), keys("other", "theirs", "first"),
-			&corev1.ServiceAccount{ObjectMeta: metav1.ObjectMeta{Namespace: "team", Name: "reader"}},
-			&corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "cpu"}},
-			&corev1.Node{ObjectMeta: metav1.ObjectMeta{Name: "gpu", Labels: map[string]string{"pool": "gpu"}}},
+			&corev1.ServiceAccount{Namespace: "team", Name: "reader"},
+			&corev1.Node{Name: "cpu"},
+			&corev1.Node{Name: "gpu", Labels: map[string]string{"pool": "gpu"}},
 		).Build(),
 	}
 	return f

@@ -127,16 +127,16 @@ func setZonesAdmitted(ds *v1alpha1.Dataset, s *warm.Status) {
 		return
 	}
 	var zones []string
-	var details string
+	var details strings.Builder
 	for _, z := range s.RefusedZones {
 		name := "zone " + cmp.Or(z.Zone, "(none)")
 		zones = append(zones, fmt.Sprintf("%s (%s)", name, z.Phase))
-		details += fmt.Sprintf(" In %s, %s.", name, z.Error)
+		fmt.Fprintf(&details, " In %s, %s.", name, z.Error)
 	}
 	summary := "not loading " + strings.Join(zones, ", ") + ": add capacity, or select zones with warm.nodeSelector."
 	message := firstMessage(ds, condition, reasonZonesRefused, "")
 	if !strings.HasPrefix(message, summary) {
-		message = summary + details
+		message = summary + details.String()
 	}
 	setCondition(ds, condition, metav1.ConditionFalse, reasonZonesRefused, message)
 }

@@ -281,8 +281,7 @@ func (k *kernel) withTimeout(call func() error) error {
 
 // unwrapPath strips the operation and path from an *os.PathError.
 func unwrapPath(err error) error {
-	var path *os.PathError
-	if errors.As(err, &path) {
+	if path, ok := errors.AsType[*os.PathError](err); ok {
 		return path.Err
 	}
 	return err

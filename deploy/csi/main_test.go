@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"os"
 	"os/exec"
@@ -208,9 +209,7 @@ func inline(id, target string, attributes map[string]string) *csi.NodePublishVol
 		"csi.storage.k8s.io/ephemeral": "true", "csi.storage.k8s.io/pod.name": "pod", "csi.storage.k8s.io/pod.namespace": "team",
 		"csi.storage.k8s.io/pod.uid": "uid", "csi.storage.k8s.io/serviceAccount.name": "default",
 	}
-	for k, v := range attributes {
-		context[k] = v
-	}
+	maps.Copy(context, attributes)
 	return &csi.NodePublishVolumeRequest{
 		VolumeId: id, TargetPath: target, Readonly: true, VolumeContext: context,
 		VolumeCapability: &csi.VolumeCapability{

@@ -11,6 +11,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -368,9 +369,9 @@ func layers(all []fuse.MountEntry, dir string) (n int) {
 
 // topmost returns the topmost mount on dir.
 func topmost(all []fuse.MountEntry, dir string) (e fuse.MountEntry, ok bool) {
-	for i := len(all) - 1; i >= 0; i-- {
-		if all[i].Dir == dir {
-			return all[i], true
+	for _, a := range slices.Backward(all) {
+		if a.Dir == dir {
+			return a, true
 		}
 	}
 	return e, false

@@ -252,14 +252,15 @@ func (b *bench) traceLinks(c *cluster.Cluster, mbit int) (stop func() (path stri
 		ticks := time.Tick(time.Second)
 		last := make([]struct{ received, sent int64 }, len(hosts))
 		for second := 0; ; second++ {
-			line := fmt.Sprintf("%3d s, %% in/out:", second)
+			var line strings.Builder
+			fmt.Fprintf(&line, "%3d s, %% in/out:", second)
 			for i, h := range hosts {
 				received, sent, _ := h.Bytes() // only a diagnostic
-				line += fmt.Sprintf(" %3d/%-3d", (received-last[i].received)/percent, (sent-last[i].sent)/percent)
+				fmt.Fprintf(&line, " %3d/%-3d", (received-last[i].received)/percent, (sent-last[i].sent)/percent)
 				last[i].received = received
 				last[i].sent = sent
 			}
-			timeline = append(timeline, line)
+			timeline = append(timeline, line.String())
 			select {
 			case <-ticks:
 			case <-done:

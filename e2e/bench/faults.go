@@ -124,7 +124,7 @@ func (s *sickCluster) afflict() error {
 // the file that the sick node owns. A capped origin has one link like those of the nodes.
 func (b *bench) restoreBesideFault(fault string, striped bool) (result groupResult, owned float64, err error) {
 	mbit := b.faults.mbit / 2
-	run := &groupRun{groupRestore: groupRestore{shards: 1, shardBytes: 128 << 20}}
+	run := &groupRun{shards: 1, shardBytes: 128 << 20}
 	store := origin.NewMemory()
 	run.data = putTiled(store, run.key(0), run.shardBytes)
 	opts := cluster.Options{Origin: origin.Options{Store: store}, Flags: []string{"--chunk-size", "1Mi"}}

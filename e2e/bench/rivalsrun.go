@@ -104,7 +104,7 @@ func (r *unpacedRun) start() error {
 
 // attach makes the files available on a node, and adds the node to the members.
 func (r *unpacedRun) attach(n *cluster.Node) (err error) {
-	m := &unpacedNode{clientRun: clientRun{Cluster: r.cluster, host: n.Host}}
+	m := &unpacedNode{Cluster: r.cluster, host: n.Host}
 	r.members = append(r.members, m)
 	switch r.system {
 	case systemParallel:

@@ -82,10 +82,10 @@ type trainingRow struct {
 func trainingRows() []trainingRow {
 	row := func(name string, hasTarget bool, originMBps int64, change func(*trainingCase)) trainingRow {
 		c := trainingCase{
-			trainingJob: trainingJob{nodes: 4, ranksPerNode: 1, workers: 2, batch: 20, shardMB: 20, shardsPerRank: 12},
-			profile:     origin.Profile{Rate: 80e6, TotalRate: originMBps * 1e6, FirstByte: 50 * time.Millisecond},
-			epochs:      3,
-			cacheShare:  0.5,
+			nodes: 4, ranksPerNode: 1, workers: 2, batch: 20, shardMB: 20, shardsPerRank: 12,
+			profile:    origin.Profile{Rate: 80e6, TotalRate: originMBps * 1e6, FirstByte: 50 * time.Millisecond},
+			epochs:     3,
+			cacheShare: 0.5,
 		}
 		if change != nil {
 			change(&c)
@@ -269,13 +269,14 @@ func (b *bench) emitTrainingRow(row trainingRow, systems []string, results train
 			for _, round := range results[c] {
 				rounds = append(rounds, round[epoch])
 			}
-			detail := fmt.Sprintf("%s, %s, epoch %d", row.name, system, epoch+1)
+			var detail strings.Builder
+			fmt.Fprintf(&detail, "%s, %s, epoch %d", row.name, system, epoch+1)
 			for _, baseline := range []string{systemDirect, systemParallel, systemShardwell} {
 				if ratio := results.over(row, epoch, system, baseline); ratio > 0 && system != baseline {
-					detail += fmt.Sprintf("; %.2f of %s", ratio, baseline)
+					fmt.Fprintf(&detail, "; %.2f of %s", ratio, baseline)
 				}
 			}
-			b.emit("utilization", results.utilization(c, epoch), rounds, "%s", detail)
+			b.emit("utilization", results.utilization(c, epoch), rounds, "%s", detail.String())
 		}
 	}
 }

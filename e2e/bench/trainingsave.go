@@ -19,9 +19,9 @@ const (
 
 // saveCase is a job that reads at a tenth of its links' rate. Sending its checkpoint once takes 2 s.
 var saveCase = trainingCase{
-	trainingJob: trainingJob{nodes: 4, ranksPerNode: 1, workers: 2, batch: 2, shardMB: 4, shardsPerRank: 6},
-	profile:     origin.Profile{Rate: 80e6, FirstByte: 50 * time.Millisecond},
-	cacheShare:  8, // for the checkpoint and its copies
+	nodes: 4, ranksPerNode: 1, workers: 2, batch: 2, shardMB: 4, shardsPerRank: 6,
+	profile:    origin.Profile{Rate: 80e6, FirstByte: 50 * time.Millisecond},
+	cacheShare: 8, // for the checkpoint and its copies
 }
 
 var saveMethods = []string{systemDirect, "bucket", "async", "peer"}

@@ -4,6 +4,7 @@ package csi
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
@@ -86,8 +87,8 @@ func (d *Driver) Close() error {
 	_, err := d.Proc.Stop(startWait)
 	if left := d.Mounts(); len(left) > 0 {
 		err = fmt.Errorf("csi: left mounted: %s", strings.Join(left, ", "))
-		for i := len(left) - 1; i >= 0; i-- {
-			_ = syscall.Unmount(left[i], syscall.MNT_DETACH)
+		for _, l := range slices.Backward(left) {
+			_ = syscall.Unmount(l, syscall.MNT_DETACH)
 		}
 	}
 	return err
@@ -123,9 +124,7 @@ func (d *Driver) Request(pod string, attributes map[string]string) (*csi.NodePub
 		"csi.storage.k8s.io/ephemeral": "true", "csi.storage.k8s.io/pod.name": pod, "csi.storage.k8s.io/pod.namespace": "team",
 		"csi.storage.k8s.io/pod.uid": pod, "csi.storage.k8s.io/serviceAccount.name": "default",
 	}
-	for k, v := range attributes {
-		all[k] = v
-	}
+	maps.Copy(all, attributes)
 	return &csi.NodePublishVolumeRequest{
 		VolumeId: "csi-" + pod, TargetPath: target, Readonly: true, VolumeContext: all,
 		VolumeCapability: &csi.VolumeCapability{

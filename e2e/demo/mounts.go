@@ -2,6 +2,7 @@ package main
 
 import (
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/shardwell/shardwell/fuse"
@@ -17,8 +18,7 @@ func unmountAll(dir string) []string {
 		dir = real // the mount table has resolved paths
 	}
 	var left []string
-	for i := len(all) - 1; i >= 0; i-- {
-		m := all[i]
+	for _, m := range slices.Backward(all) {
 		if !strings.HasPrefix(m.Dir, dir+"/") {
 			continue
 		}

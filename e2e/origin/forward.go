@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"time"
@@ -45,9 +46,7 @@ func (f *forward) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 			_ = up.conn.Close()
 		}
 	}()
-	for k, v := range resp.Header {
-		w.Header()[k] = v
-	}
+	maps.Copy(w.Header(), resp.Header)
 	w.Header().Del("Connection") // hop-by-hop
 	if resp.ContentLength >= 0 {
 		w.Header().Set("Content-Length", fmt.Sprint(resp.ContentLength))

@@ -85,8 +85,7 @@ func get(core *minio.Core, key, etag string, off, n int64) ([]byte, error) {
 }
 
 func statusOf(err error) int {
-	var e minio.ErrorResponse
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[minio.ErrorResponse](err); ok {
 		return e.StatusCode
 	}
 	return 0

@@ -198,16 +198,17 @@ func (r *results) BestRival(workload string) string {
 
 // Rivals returns a new table row with each client's CPU time and memory.
 func (r *results) Rivals(title, workload string) string {
-	row := "\n| " + title
+	var row strings.Builder
+	row.WriteString("\n| " + title)
 	for _, system := range []string{"shardwell", "parallel", "s5cmd", "rclone"} {
 		cell := "–"
 		if name := rivalName(workload, system); r.Has(name) {
 			peak := r.median(name, func(e round) float64 { return e.PeakMiB })
 			cell = fmt.Sprintf("%.2f, %.0f", r.CPU(workload, system), peak)
 		}
-		row += " | " + cell
+		row.WriteString(" | " + cell)
 	}
-	return row + " | " + r.Versions() + " |"
+	return row.String() + " | " + r.Versions() + " |"
 }
 
 // Sizing returns table cells for a source of data: CPU seconds per GiB, CPU milliseconds per small file, and

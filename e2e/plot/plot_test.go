@@ -62,7 +62,7 @@ func TestMeasuringAgainLeavesOneVersion(t *testing.T) {
 func TestMergeReplacesOnlyTheSameCase(t *testing.T) {
 	r := results{lines: []line{
 		{Measure: "m", Detail: "epoch 1 took 0.31 s; slowed 10 times", Value: 1},
-		{Measure: "m", Detail: "epoch 2", Value: 2, build: build{Version: "0.1.0"}},
+		{Measure: "m", Detail: "epoch 2", Value: 2, Version: "0.1.0"},
 	}}
 	const log = "bench: progress\n" + `{"measure":"m","value":3,"detail":"epoch 1 took 0.26 s; slowed 20 times"}`
 	must(t, r.merge(strings.NewReader(log), newBuild, io.Discard))

@@ -21,8 +21,8 @@ func TestResumesTheHandshakeOfVersion08(t *testing.T) {
 	defer func() { pageBytes = os.Getpagesize() }()
 	pageBytes = 4 << 10
 	request := gofuse.InitIn{
-		InHeader: gofuse.InHeader{Opcode: opInit, Unique: 1},
-		Major:    7, Minor: 40, Flags: math.MaxUint32, Flags2: math.MaxUint32,
+		Opcode: opInit, Unique: 1,
+		Major: 7, Minor: 40, Flags: math.MaxUint32, Flags2: math.MaxUint32,
 	}
 	for writable, body := range replies {
 		reply, err := hex.DecodeString(header + body + strings.Repeat("00", 25))

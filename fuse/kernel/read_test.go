@@ -36,7 +36,7 @@ func (*stalledFS) ReadData(context.Context, *gofuse.ReadIn, *ReadReply) (int, go
 func TestOversizedReadFails(t *testing.T) {
 	device := serveSocket(t, new(stalledFS), nil)
 	for size, want := range map[uint32]unix.Errno{MaxReplyBytes: 0, MaxReplyBytes + 1: unix.EIO, 16 << 20: unix.EIO} {
-		in := gofuse.ReadIn{InHeader: gofuse.InHeader{Opcode: opRead, Unique: 2 * uint64(size)}, Size: size}
+		in := gofuse.ReadIn{Opcode: opRead, Unique: 2 * uint64(size), Size: size}
 		send(t, device, bytesOf(&in))
 		if _, errno := receiveReply(t, device); errno != want {
 			t.Errorf("a read of %d bytes returned errno %d, want %d", size, errno, want)

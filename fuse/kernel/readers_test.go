@@ -48,7 +48,7 @@ func (f *stalledFS) StatFs(<-chan struct{}, *gofuse.InHeader, *gofuse.StatfsOut)
 }
 
 func initRequest() []byte {
-	in := gofuse.InitIn{InHeader: gofuse.InHeader{Opcode: opInit, Unique: 1}, Major: 7, Minor: 40}
+	in := gofuse.InitIn{Opcode: opInit, Unique: 1, Major: 7, Minor: 40}
 	return bytesOf(&in)
 }
 
@@ -114,14 +114,14 @@ func TestConcurrentWrites(t *testing.T) {
 		fs := &stalledFS{arrived: make(chan struct{}, writes), proceed: make(chan struct{})}
 		device := serveSocket(t, fs, account)
 		for i := range uint64(writes) {
-			in := gofuse.WriteIn{InHeader: gofuse.InHeader{Opcode: opWrite, Unique: 10 + i}, Size: size}
+			in := gofuse.WriteIn{Opcode: opWrite, Unique: 10 + i, Size: size}
 			send(t, device, append(bytesOf(&in), bytes.Repeat([]byte{byte(in.Unique)}, size)...))
 			<-fs.arrived
 		}
 		if got := account.Used() / bufferBytes; got != allowed {
 			t.Errorf("%d extra readers, want %d", got, allowed)
 		}
-		interrupt := gofuse.InterruptIn{InHeader: gofuse.InHeader{Opcode: opInterrupt}, Unique: 10}
+		interrupt := gofuse.InterruptIn{Opcode: opInterrupt, Unique: 10}
 		send(t, device, bytesOf(&interrupt))
 		if unique, errno := receiveReply(t, device); unique != 10 || errno != unix.EINTR {
 			t.Errorf("request %d returned %v, want EINTR for 10", unique, errno)
@@ -190,7 +190,7 @@ func TestStalledWritesOutlastSuspend(t *testing.T) {
 		first.slots <- struct{}{}
 	}
 	for i, size := range sizes {
-		in := gofuse.WriteIn{InHeader: gofuse.InHeader{Opcode: opWrite, Unique: uint64(10 + 2*i)}, Size: uint32(size)}
+		in := gofuse.WriteIn{Opcode: opWrite, Unique: uint64(10 + 2*i), Size: uint32(size)}
 		in.Length = uint32(len(bytesOf(&in)) + size)
 		send(t, device, append(bytesOf(&in), bytes.Repeat([]byte{byte(in.Unique)}, size)...))
 		for first.inflight.count() <= i {

@@ -129,7 +129,7 @@ func (d *dataset) bill() float64 {
 func (f fixture) read(d *dataset, key string) (size int64, err error) {
 retry:
 	for err = ErrStale; err == ErrStale; {
-		e := Entry{Node: Node{ID: RootID}}
+		e := Entry{ID: RootID}
 		for name := range strings.SplitSeq(key, "/") {
 			next, ok := f.ns.TryLookup(e.ID, name)
 			if !ok {

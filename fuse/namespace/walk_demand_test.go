@@ -22,7 +22,7 @@ func newRand(t *testing.T) *rand.Rand {
 // lookupPath resolves a path one component at a time, as the kernel does.
 func (f fixture) lookupPath(path string) Entry {
 	f.Helper()
-	e := Entry{Node: Node{ID: RootID}}
+	e := Entry{ID: RootID}
 	for name := range strings.SplitSeq(path, "/") {
 		e = f.lookup(e.ID, name)
 		if e.ID == 0 {

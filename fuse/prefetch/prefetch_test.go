@@ -183,7 +183,7 @@ func TestLazyLoadRequestsEveryOpenedTensor(t *testing.T) {
 	var off int64
 	for i := range 60 {
 		n := []int64{4 * kib, 8 * mib, mib}[i%3]
-		extents, off = append(extents, extent{span: span{off: off, n: n}, class: fmt.Sprint(i % 3)}), off+n
+		extents, off = append(extents, extent{off: off, n: n, class: fmt.Sprint(i % 3)}), off+n
 	}
 	requested := map[span]bool{}
 	p := newPredictor(extents, false, true)

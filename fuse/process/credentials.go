@@ -26,9 +26,9 @@ func CredentialsOf(thread, uid, gid uint32) (Credentials, bool) {
 	const fileSystemID = 3                              // after the real, effective and saved ones
 	isComplete := err == nil && len(uids) > fileSystemID && len(gids) > fileSystemID && len(capabilities) == 1
 	if !isComplete || (uid != unknownUser && uint64(uid) != uids[fileSystemID]) {
-		return Credentials{User: objstore.User{UID: uid, GID: gid}}, uid != unknownUser
+		return Credentials{UID: uid, GID: gid}, uid != unknownUser
 	}
-	c := Credentials{User: objstore.User{UID: uint32(uids[fileSystemID]), GID: uint32(gids[fileSystemID])}}
+	c := Credentials{UID: uint32(uids[fileSystemID]), GID: uint32(gids[fileSystemID])}
 	for _, group := range statusNumbers(status, "Groups", 10) {
 		c.Groups = append(c.Groups, uint32(group))
 	}

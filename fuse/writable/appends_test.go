@@ -26,7 +26,7 @@ func appendAtOnce(t *testing.T, mounts int) int64 {
 		var closes sync.WaitGroup
 		for range mounts {
 			f := r.mount(t)
-			h := gofuse.InHeader{NodeId: gofuse.FUSE_ROOT_ID, Caller: gofuse.Caller{Pid: uint32(os.Getpid())}}
+			h := gofuse.InHeader{NodeId: gofuse.FUSE_ROOT_ID, Pid: uint32(os.Getpid())}
 			var out gofuse.CreateOut
 			f.Create(nil, &gofuse.CreateIn{InHeader: h, Flags: flags}, "log", &out)
 			h.NodeId = out.NodeId

@@ -70,7 +70,7 @@ func TestOnlyPromptCloseReplaces(t *testing.T) {
 			fs.cfg.Retrying = func(string, time.Time) error { return c.err }
 			n := new(node)
 			n.state.Size = c.size
-			w := &writer{writerState: writerState{TruncatedAt: time.Now().UnixNano()}}
+			w := &writer{TruncatedAt: time.Now().UnixNano()}
 			time.Sleep(c.open)
 			last := closing{fs: fs, node: n, writer: w, caller: new(gofuse.InHeader), started: time.Now()}
 			time.Sleep(c.queued)

@@ -47,7 +47,7 @@ func TestOpenFileLimit(t *testing.T) {
 }
 
 func TestListingsShareNodeBudget(t *testing.T) {
-	list := []listed{{Entry: tree.Entry{Name: "name"}}}
+	list := []listed{{Name: "name"}}
 	node := budgettest.Group(budget.Memory, listingBytes(list))
 	a, b := listings{memory: node.Account(budget.Memory)}, listings{memory: node.Account(budget.Memory)}
 	if first, second := a.put(1, 1, list), b.put(1, 1, list); !first.Ok() || second != gofuse.Status(syscall.ENFILE) {

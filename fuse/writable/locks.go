@@ -37,7 +37,7 @@ func lockOf(in *gofuse.LkIn) lock {
 	return lock{
 		Node: in.NodeId, Handle: in.Fh, Owner: in.Owner, Process: in.Lk.Pid,
 		IsFlock: in.LkFlags&gofuse.FUSE_LK_FLOCK != 0,
-		Range:   lease.Range{Start: in.Lk.Start, End: in.Lk.End, Exclusive: in.Lk.Typ == syscall.F_WRLCK},
+		Start:   in.Lk.Start, End: in.Lk.End, Exclusive: in.Lk.Typ == syscall.F_WRLCK,
 	}
 }
 

@@ -18,8 +18,8 @@ func TestLocksSplitByByte(t *testing.T) {
 		for range 20 {
 			start := rng.Uint64N(size)
 			mode := rng.IntN(3)
-			call := lock{Owner: rng.Uint64N(owners)}
-			call.Range = lease.Range{Start: start, End: start + rng.Uint64N(size-start), Exclusive: mode == exclusive}
+			call := lock{Owner: rng.Uint64N(owners),
+				Range: lease.Range{Start: start, End: start + rng.Uint64N(size-start), Exclusive: mode == exclusive}}
 			locks = without(locks, call)
 			if mode != free {
 				locks = append(locks, call)

@@ -8,7 +8,7 @@ import (
 // A program appends and closes every second for a day.
 func TestDailyUploadOfLog(t *testing.T) {
 	for size := int64(1); size <= 1<<30; size *= 2 {
-		s := state{attrs: attrs{Size: size, StoredSize: size}, extension: extension{Log: true}, content: contentChanged}
+		s := state{Size: size, StoredSize: size, Log: true, content: contentChanged}
 		var stores int64
 		for second := range int64(24 * 60 * 60) {
 			now := time.Unix(1e9+second, 0)

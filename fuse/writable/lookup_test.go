@@ -29,7 +29,7 @@ func TestReconcile(t *testing.T) {
 		return state{attrs: a, version: versionOf("old")}
 	}
 	file := func(etag string, size int64) *entry {
-		return &entry{Entry: tree.Entry{Kind: tree.File, ETag: etag, Size: size}}
+		return &entry{Kind: tree.File, ETag: etag, Size: size}
 	}
 	link := func(etag string) *entry { return &entry{Entry: file(etag, 1).Entry, linkTarget: "target"} }
 	stored := node(attrs{StoredSize: 1})

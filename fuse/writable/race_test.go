@@ -167,7 +167,7 @@ func (r *race) run(t *testing.T, mounts, size int) (notices []string) {
 		var closes sync.WaitGroup
 		for i := range mounts {
 			f := r.mount(t)
-			h := gofuse.InHeader{NodeId: gofuse.FUSE_ROOT_ID, Caller: gofuse.Caller{Pid: uint32(os.Getpid())}}
+			h := gofuse.InHeader{NodeId: gofuse.FUSE_ROOT_ID, Pid: uint32(os.Getpid())}
 			var out gofuse.CreateOut
 			f.Create(nil, &gofuse.CreateIn{InHeader: h, Flags: syscall.O_WRONLY | syscall.O_TRUNC}, "f", &out)
 			h.NodeId = out.NodeId

@@ -110,7 +110,7 @@ func (s *scans) begin(dir string, list []listed) {
 	begun.results, _ = simplelru.NewLRU[int, *aheadResult](maxAheadResults, nil) // the size is positive
 	for _, e := range list {
 		if e.Name != "." && e.Name != ".." {
-			begun.names = append(begun.names, listed{Entry: tree.Entry{Name: e.Name, Kind: e.Kind}, offset: e.offset})
+			begun.names = append(begun.names, listed{Name: e.Name, Kind: e.Kind, offset: e.offset})
 		}
 	}
 	s.mu.Lock()

@@ -56,7 +56,7 @@ func runLister(t *testing.T, format string, count int, test func(*testing.T, lis
 		defer l.fs.Close()
 		l.fs.cfg.Bucket = objstore.Bucket{Name: "b"}
 		l.fs.scans.inStat = func(thread uint32) bool { return thread == statThread }
-		l.fs.WaitDir(t.Context(), &gofuse.ReadIn{InHeader: gofuse.InHeader{NodeId: gofuse.FUSE_ROOT_ID}})
+		l.fs.WaitDir(t.Context(), &gofuse.ReadIn{NodeId: gofuse.FUSE_ROOT_ID})
 		for _, e := range l.fs.directories.listings.get(0) {
 			if e.Name != "." && e.Name != ".." {
 				l.names = append(l.names, e.Name)
@@ -69,7 +69,7 @@ func runLister(t *testing.T, format string, count int, test func(*testing.T, lis
 
 func (l lister) size(thread uint32, name string) uint64 {
 	var out gofuse.EntryOut
-	l.fs.Lookup(nil, &gofuse.InHeader{NodeId: gofuse.FUSE_ROOT_ID, Caller: gofuse.Caller{Pid: thread}}, name, &out)
+	l.fs.Lookup(nil, &gofuse.InHeader{NodeId: gofuse.FUSE_ROOT_ID, Pid: thread}, name, &out)
 	return out.Size
 }
 
@@ -108,7 +108,7 @@ func TestStatsAfterAListingOverlap(t *testing.T) {
 
 // walk calls stat for everything below a directory, as du does, and returns the number of files.
 func (l lister) walk(dir uint64, pause time.Duration) (files int) {
-	header := gofuse.InHeader{NodeId: dir, Caller: gofuse.Caller{Pid: statThread}}
+	header := gofuse.InHeader{NodeId: dir, Pid: statThread}
 	l.fs.WaitDir(context.Background(), &gofuse.ReadIn{InHeader: header, Fh: dir})
 	for _, e := range l.fs.directories.listings.get(dir) {
 		if e.Name == "." || e.Name == ".." {

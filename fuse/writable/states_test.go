@@ -88,10 +88,8 @@ func TestSlotsKeepTheirLayout(t *testing.T) {
 	coin := func() bool { return rng.IntN(2) == 0 }
 	for range 2000 {
 		s := state{
-			attrs: attrs{ID: 2, Writing: coin(), Marked: coin()},
-			extension: extension{
-				CaughtUp: coin(), HasMode: coin(), Deferred: coin(), Log: coin(), Changes: rng.Uint64(), Losses: rng.Uint64(),
-			},
+			ID: 2, Writing: coin(), Marked: coin(),
+			CaughtUp: coin(), HasMode: coin(), Deferred: coin(), Log: coin(), Changes: rng.Uint64(), Losses: rng.Uint64(),
 			key: "key", name: nameState(rng.IntN(4)), content: contentState(rng.IntN(6)),
 			edit: editState(rng.IntN(3)), creation: creationState(rng.IntN(3)),
 		}

@@ -98,12 +98,13 @@ func loadTable(cfg *Config) (*table, error) {
 	if t.byID[gofuse.FUSE_ROOT_ID] != nil {
 		return t, nil
 	}
-	_, err := t.insert(state{key: strings.TrimSuffix(cfg.Prefix, "/"), attrs: attrs{
+	_, err := t.insert(state{
+		key:     strings.TrimSuffix(cfg.Prefix, "/"),
 		ID:      gofuse.FUSE_ROOT_ID,
 		Mode:    syscall.S_IFDIR | uint32(cfg.DirMode),
 		ModTime: time.Now().UnixNano(),
 		Marked:  true,
-	}})
+	})
 	return t, err
 }
 

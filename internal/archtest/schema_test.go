@@ -61,7 +61,7 @@ func TestSchemaCheckDetectsBreakingChanges(t *testing.T) {
 		return f.MessageType[i].EnumType[0]
 	}
 	for name, change := range map[string]func(*file){
-		"renamed package":  func(f *file) { f.Package = proto.String("other") },
+		"renamed package":  func(f *file) { f.Package = new("other") },
 		"removed message":  func(f *file) { f.MessageType = f.MessageType[:len(f.MessageType)-1] },
 		"removed field":    func(f *file) { f.MessageType[0].Field = f.MessageType[0].Field[1:] },
 		"renumbered field": func(f *file) { field(f).Number = proto.Int32(99) },
@@ -70,7 +70,7 @@ func TestSchemaCheckDetectsBreakingChanges(t *testing.T) {
 		"renumbered value": func(f *file) { enum(f).Value[1].Number = proto.Int32(99) },
 		"removed method":   func(f *file) { f.Service[0].Method = f.Service[0].Method[1:] },
 		"other response":   func(f *file) { method(f).OutputType = method(f).InputType },
-		"streamed method":  func(f *file) { method(f).ServerStreaming = proto.Bool(true) },
+		"streamed method":  func(f *file) { method(f).ServerStreaming = new(true) },
 	} {
 		changed := proto.CloneOf(original)
 		change(changed)

@@ -175,8 +175,8 @@ func TestChartPatternsAgreeWithDaemon(t *testing.T) {
 		http://user:secret@proxy:3128 http://[::1]:9000`)
 	texts := slices.Concat(usual, strings.Fields(`strong ttl localhost:80 :80 256.0.0.1:80 127.0.0.01:80 a.example.com
 		ftp://a https:// https://a/b https://a/b/c https://a?b https://a:b`))
-	for _, number := range strings.Split(",0,1,-1,8,99,100,0777,1777,1.,.5,1.2,1.75,1.0001,9999,999999,9999999999999999999", ",") {
-		for _, unit := range strings.Split(",k,K,Ki,M,G,Gi,GB,GiB,Gbps,T,Ti,P,Pi,E,%,ms,s,m,h,d,w,h1d,d1h, s", ",") {
+	for number := range strings.SplitSeq(",0,1,-1,8,99,100,0777,1777,1.,.5,1.2,1.75,1.0001,9999,999999,9999999999999999999", ",") {
+		for unit := range strings.SplitSeq(",k,K,Ki,M,G,Gi,GB,GiB,Gbps,T,Ti,P,Pi,E,%,ms,s,m,h,d,w,h1d,d1h, s", ",") {
 			texts = append(texts, number+unit, "ttl="+number+unit)
 		}
 	}

@@ -192,8 +192,7 @@ func TestErrorMessages(t *testing.T) {
 				c.want = strings.ReplaceAll(c.want, "FILE", c.in.File)
 			}
 			_, err := Load(c.in)
-			var e *Error
-			if !errors.As(err, &e) {
+			if _, ok := errors.AsType[*Error](err); !ok {
 				t.Fatalf("got %T %v, want an *Error", err, err)
 			}
 			if err.Error() != c.want {

@@ -68,8 +68,7 @@ func FuzzEnvironment(f *testing.F) {
 
 func wantOneLine(t *testing.T, err error) {
 	t.Helper()
-	var e *Error
-	if !errors.As(err, &e) {
+	if _, ok := errors.AsType[*Error](err); !ok {
 		t.Errorf("error of type %T: %v", err, err)
 	}
 	if strings.ContainsAny(err.Error(), "\n\x00") {

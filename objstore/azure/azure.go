@@ -140,7 +140,7 @@ func (c *client) Bucket(name string) (cloud.Bucket, error) {
 		return nil, cloud.Invalid("container %q: must have 3 to 63 lower-case letters, digits or hyphens: "+
 			"use az://CONTAINER/PREFIX, and set the account with AZURE_STORAGE_ACCOUNT", name)
 	}
-	options := &container.ClientOptions{ClientOptions: azcore.ClientOptions{Transport: c, Retry: noRetries}}
+	options := &container.ClientOptions{Transport: c, Retry: noRetries}
 	address := strings.TrimSuffix(c.endpoint+"/"+name+"?"+c.sas, "?")
 	b := bucket{client: c, name: name}
 	var err error
@@ -224,12 +224,10 @@ func (b bucket) Stat(ctx context.Context, key string) (writer.Object, error) {
 		return writer.Object{}, objstore.ErrNotExist
 	}
 	return writer.Object{
-		Info: objstore.Info{Key: key, Size: *p.ContentLength, ETag: version(p.ETag), ModTime: value(p.LastModified)},
-		Metadata: writer.Metadata{
-			ContentType: value(p.ContentType), ContentEncoding: value(p.ContentEncoding),
-			User: userMetadata(p.Metadata), KMS: objstore.Encryption{KeyID: value(p.EncryptionScope)},
-			Attributes: attributesOf(p), HasTags: value(p.TagCount) > 0,
-		},
+		Key: key, Size: *p.ContentLength, ETag: version(p.ETag), ModTime: value(p.LastModified),
+		ContentType: value(p.ContentType), ContentEncoding: value(p.ContentEncoding),
+		User: userMetadata(p.Metadata), KMS: objstore.Encryption{KeyID: value(p.EncryptionScope)},
+		Attributes: attributesOf(p), HasTags: value(p.TagCount) > 0,
 	}, nil
 }
 

@@ -274,7 +274,7 @@ func allowsManagedIdentity() bool {
 // answers within a second, which a busy machine can miss.
 func managedToken(ctx context.Context, client *http.Client) (azcore.AccessToken, error) {
 	options := azidentity.ManagedIdentityCredentialOptions{
-		ClientOptions: azcore.ClientOptions{Transport: client, Retry: noRetries},
+		Transport: client, Retry: noRetries,
 	}
 	if id := os.Getenv("AZURE_CLIENT_ID"); id != "" {
 		options.ID = azidentity.ClientID(id)

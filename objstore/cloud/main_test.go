@@ -7,6 +7,7 @@ import (
 	"crypto/x509"
 	"encoding/json"
 	"encoding/pem"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -102,9 +103,7 @@ func serviceAccount(fields map[string]any) cloud.Key {
 		"private_key": string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})),
 		"token_uri":   "https://oauth2.googleapis.com/token",
 	}
-	for name, value := range fields {
-		file[name] = value
-	}
+	maps.Copy(file, fields)
 	text, _ := json.Marshal(file)
 	return cloud.Key(text)
 }

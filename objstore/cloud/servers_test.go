@@ -109,7 +109,7 @@ func (e *emulator) run(t *testing.T) {
 // TestServersGCS needs fake-gcs-server in PATH.
 func TestServersGCS(t *testing.T) {
 	endpoint := start(t, "fake-gcs-server -scheme http -host 127.0.0.1 -port $PORT -backend memory -log-level error")
-	e := &emulator{Config: cloud.Config{Scheme: "gs", Endpoint: endpoint}}
+	e := &emulator{Scheme: "gs", Endpoint: endpoint}
 	e.defects.ignoresConditions = true
 	// It repeats subdirectories on several pages.
 	e.skipListing = func(r objstore.ListRequest) bool { return r.Delimiter != "" && r.Limit > 0 && r.Limit < 1000 }
@@ -142,7 +142,7 @@ func TestServersGCS(t *testing.T) {
 func TestServersAzure(t *testing.T) {
 	endpoint := start(t, "azurite-blob --blobPort $PORT --inMemoryPersistence --silent --skipApiVersionCheck "+
 		"--disableTelemetry") + "/account"
-	e := &emulator{Config: cloud.Config{Scheme: "az", Endpoint: endpoint, Key: accountKey}}
+	e := &emulator{Scheme: "az", Endpoint: endpoint, Key: accountKey}
 	e.defects.countsBlocks = true
 	e.makeBucket = func(t *testing.T, name string) {
 		credential, err := container.NewSharedKeyCredential("account", "c2VjcmV0")

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"slices"
 	"strings"
 	"syscall"
 
@@ -175,10 +176,8 @@ func (w *walk) below(dir string, above []fileID) error {
 	if err != nil {
 		return ignoreMissing(err)
 	}
-	for _, a := range above {
-		if a == id {
-			return nil
-		}
+	if slices.Contains(above, id) {
+		return nil
 	}
 	return w.dir(dir, append(above[:len(above):len(above)], id))
 }

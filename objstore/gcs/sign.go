@@ -14,7 +14,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/shardwell/shardwell/objstore"
 	"github.com/shardwell/shardwell/objstore/cloud"
 	"github.com/shardwell/shardwell/objstore/writer"
 )
@@ -131,7 +130,7 @@ func (s signedObject) Stat(ctx context.Context, key string) (writer.Object, erro
 	if sizeErr != nil || timeErr != nil {
 		return writer.Object{}, cloud.ErrNotFromStore
 	}
-	o := writer.Object{Info: objstore.Info{Key: key, Size: size, ETag: res.Version, ModTime: modified}}
+	o := writer.Object{Key: key, Size: size, ETag: res.Version, ModTime: modified}
 	o.User = make(map[string]string)
 	for header := range res.Header {
 		if name, ok := strings.CutPrefix(header, "X-Goog-Meta-"); ok {

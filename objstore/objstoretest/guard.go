@@ -210,16 +210,17 @@ func (u User) sign(r *http.Request, s signature, scope []string) string {
 		}
 	}
 	slices.Sort(query)
-	canonical := r.Method + "\n" + r.URL.EscapedPath() + "\n" + strings.Join(query, "&") + "\n"
+	var canonical strings.Builder
+	canonical.WriteString(r.Method + "\n" + r.URL.EscapedPath() + "\n" + strings.Join(query, "&") + "\n")
 	for h := range strings.SplitSeq(s.headers, ";") {
 		v := r.Header.Get(h)
 		if h == "host" {
 			v = r.Host
 		}
-		canonical += h + ":" + strings.TrimSpace(v) + "\n"
+		canonical.WriteString(h + ":" + strings.TrimSpace(v) + "\n")
 	}
-	canonical += "\n" + s.headers + "\n" + s.payload
-	sum := sha256.Sum256([]byte(canonical))
+	canonical.WriteString("\n" + s.headers + "\n" + s.payload)
+	sum := sha256.Sum256([]byte(canonical.String()))
 	text := "AWS4-HMAC-SHA256\n" + s.date + "\n" + strings.Join(scope[1:], "/") + "\n" + hex.EncodeToString(sum[:])
 	key := []byte("AWS4" + u.Secret)
 	for _, part := range append(slices.Clone(scope[1:]), text) {

@@ -13,7 +13,7 @@ import (
 // randomWrite returns an object that a mount, a directory's rename or another program writes at the given time. All
 // objects have one of two contents.
 func randomWrite(rng *rand.Rand, at time.Time) Object {
-	o := Object{Info: objstore.Info{ETag: fmt.Sprint(rng.IntN(2)), ModTime: at.Truncate(time.Second)}}
+	o := Object{ETag: fmt.Sprint(rng.IntN(2)), ModTime: at.Truncate(time.Second)}
 	switch rng.IntN(3) {
 	case 0:
 		o.User = map[string]string{WriteIDMark: fmt.Sprintf("%016x-SAVE", at.UnixNano())}

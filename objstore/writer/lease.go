@@ -29,7 +29,7 @@ func (w *Writer) SwapLease(ctx context.Context, key string, data []byte, previou
 // ClaimDir implements [objstore.Namespace]. The claim's ID becomes the write ID of the directory's marker.
 func (w *Writer) ClaimDir(ctx context.Context, dir string, claim objstore.Claim) error {
 	marks := map[string]string{MadeMark: formatTime(time.Now()), WriteIDMark: claim.ID}
-	c := Write{Key: dir, Metadata: Metadata{User: marks}}
+	c := Write{Key: dir, User: marks}
 	return w.change(ctx, dir, func(ctx context.Context) error {
 		ctx, unanswered := watchAttempts(ctx)
 		_, err := w.put(ctx, c, strings.NewReader(""))

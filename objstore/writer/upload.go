@@ -83,7 +83,7 @@ func (w *Writer) Begin(ctx context.Context, key, tempDir string, saved objstore.
 	err = w.change(ctx, key, func(ctx context.Context) error {
 		id, err := w.bucket.Begin(ctx, c)
 		if err == nil {
-			token = uploadToken{Upload: Upload{ID: id}, Marks: c.User}.String()
+			token = uploadToken{ID: id, Marks: c.User}.String()
 		}
 		return err
 	})
@@ -205,7 +205,7 @@ func (w *Writer) Complete(ctx context.Context, key, token, previous string) (obj
 	if err != nil {
 		return objstore.Info{}, w.fail(objstore.OpWrite, key, err)
 	}
-	c := Write{Key: key, Previous: previous, Size: t.Size, Metadata: Metadata{User: t.Marks}}
+	c := Write{Key: key, Previous: previous, Size: t.Size, User: t.Marks}
 	info, err := w.create(ctx, c, func(ctx context.Context) (objstore.Info, error) {
 		if w.bucket.Begin == nil {
 			if err := w.checkCondition(ctx, c); err != nil {

@@ -211,7 +211,7 @@ func (w *Writer) MakeDir(ctx context.Context, dir string) error {
 // MakeDirAt implements [objstore.DirDater]. If the directory's marker object exists, MakeDirAt may leave it and its
 // time unchanged. Every node of a job creates the same directory, and GCS can replace an object only once per second.
 func (w *Writer) MakeDirAt(ctx context.Context, dir string, made time.Time) error {
-	c := Write{Key: dir, MayReplace: true, Metadata: Metadata{User: map[string]string{MadeMark: formatTime(made)}}}
+	c := Write{Key: dir, MayReplace: true, User: map[string]string{MadeMark: formatTime(made)}}
 	return w.putText(ctx, c, "")
 }
 

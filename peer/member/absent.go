@@ -76,8 +76,8 @@ func parseAbsent(b []byte) ([]absentMember, error) {
 			return nil, err
 		}
 		list = append(list, absentMember{
-			process: process{name: string(m.Name), addr: addr, rec: rec},
-			left:    time.Duration(m.GraceLeftMillis) * time.Millisecond,
+			name: string(m.Name), addr: addr, rec: rec,
+			left: time.Duration(m.GraceLeftMillis) * time.Millisecond,
 		})
 	}
 	return list, nil

@@ -133,11 +133,9 @@ func FuzzParseRecord(f *testing.F) {
 func TestAbsentRoundTrip(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		want := absentMember{
-			process: process{
-				name: anyBytes(rt, "name", 0, nameMaxBytes),
-				addr: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, rapid.Byte().Draw(rt, "ip")}), rapid.Uint16().Draw(rt, "port")),
-				rec:  anyRecord(rt),
-			},
+			name: anyBytes(rt, "name", 0, nameMaxBytes),
+			addr: netip.AddrPortFrom(netip.AddrFrom4([4]byte{10, 0, 0, rapid.Byte().Draw(rt, "ip")}), rapid.Uint16().Draw(rt, "port")),
+			rec:  anyRecord(rt),
 			left: time.Duration(rapid.IntRange(0, 1e6).Draw(rt, "left")) * time.Millisecond,
 		}
 		b := encodeAbsent([]absentMember{want, want})

@@ -173,7 +173,7 @@ func (s fanoutServer) Forward(req *rpcpb.ForwardRequest, out rpcpb.Fanout_Forwar
 	ctx := out.Context()
 	f := &fanout{
 		endpoint: s.endpoint, method: req.Method, request: req.Request,
-		timeouts: timeouts{timeout: req.Timeout.AsDuration(), ackTimeout: req.AckTimeout.AsDuration()},
+		timeout: req.Timeout.AsDuration(), ackTimeout: req.AckTimeout.AsDuration(),
 	}
 	f.receive = func(member string, response []byte, err error) {
 		if ctx.Err() != nil {

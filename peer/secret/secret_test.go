@@ -72,7 +72,7 @@ func TestParseRejectsInvalidFiles(t *testing.T) {
 			t.Errorf("%s: accepted", name)
 			continue
 		}
-		for _, word := range strings.Fields(text) {
+		for word := range strings.FieldsSeq(text) {
 			if len(word) > 3 && word != "nothing" && strings.Contains(err.Error(), word) {
 				t.Errorf("%s: the error quotes the secret: %v", name, err)
 			}

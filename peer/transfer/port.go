@@ -149,7 +149,7 @@ func (p *Port) admit(ctx context.Context, pending *connlimit.Conn) error {
 // handshake authenticates the client and determines its protocol. Closing pending aborts it.
 func (p *Port) handshake(pending *connlimit.Conn) (c *serverConn, protocol string, err error) {
 	socket := pending.Conn
-	c = &serverConn{duplexConn: duplexConn{Conn: socket, w: socket}, raw: configureSocket(socket), accepted: time.Now()}
+	c = &serverConn{Conn: socket, w: socket, raw: configureSocket(socket), accepted: time.Now()}
 	if p.security.TLS == nil {
 		head := make([]byte, len(http2Preface))
 		if _, err := io.ReadFull(pending, head); err != nil {

@@ -16,7 +16,7 @@ import (
 
 func someRequest(size int64) Request {
 	o := chunk.Object{Origin: "https://s3.example.com", Bucket: "b", Key: "train/\xff0.tar", ETag: "e1", Size: size}
-	r := Request{Request: chunk.Request{Object: o, ID: o.ID(), Level: 3, From: "node-a"}}
+	r := Request{Object: o, ID: o.ID(), Level: 3, From: "node-a"}
 	r.Span = small.ChunkSpan(size, 0)
 	return r
 }
@@ -113,7 +113,7 @@ func FuzzTarget(f *testing.F) {
 			if span.Count == 0 || span.Count > chunk.MaxChunkBlocks || span.End() < span.First {
 				t.Fatalf("%q is %v", path, span)
 			}
-			back := Request{Request: chunk.Request{ID: id, Span: span}}.target(prefix)
+			back := Request{ID: id, Span: span}.target(prefix)
 			if !strings.EqualFold(back, path) {
 				t.Fatalf("%q was accepted for %q", path, back)
 			}

@@ -87,8 +87,8 @@ func (l *fakeStore) Suspect(_ chunk.ObjectID, block uint32) {
 }
 
 func (l *fakeStore) request(index uint32) Request {
-	return Request{Request: chunk.Request{Object: l.object, ID: l.object.ID(),
-		Span: small.ChunkSpan(l.object.Size, index), Level: 3}}
+	return Request{Object: l.object, ID: l.object.ID(),
+		Span: small.ChunkSpan(l.object.Size, index), Level: 3}
 }
 
 func (l *fakeStore) CachedBlocks(_ chunk.Object, _ chunk.ObjectID, s chunk.Span) uint32 {

@@ -48,7 +48,7 @@ func (s *Service) CreateVolume(ctx context.Context, req *csi.CreateVolumeRequest
 		strconv.FormatBool(wantsWrites(req.GetVolumeCapabilities())))
 	v, err := s.loadVolume(ctx, id)
 	if isNotFound(err) {
-		p := &pendingVolume{volumeRecord: volumeRecord{ID: id, Name: req.GetName(), Request: request}}
+		p := &pendingVolume{ID: id, Name: req.GetName(), Request: request}
 		err = s.describe(ctx, p, req)
 		if err == nil {
 			err = s.provision(ctx, p)

@@ -123,8 +123,7 @@ var ErrInUse = errors.New("in use by another node: stop it or choose another --c
 
 // unwrapPath returns the errno in err, if any, so that messages do not repeat the path.
 func unwrapPath(err error) error {
-	var errno syscall.Errno
-	if errors.As(err, &errno) {
+	if errno, ok := errors.AsType[syscall.Errno](err); ok {
 		return errno
 	}
 	return err

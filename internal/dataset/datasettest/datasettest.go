@@ -58,7 +58,7 @@ type Node struct {
 func New(size int, zones ...string) *Cluster {
 	c := &Cluster{Cluster: rpctest.New(size), originError: func(chunk.Object) error { return nil }}
 	c.Layout = dataset.Layout{
-		Geometry:        chunk.Geometry{ChunkBytes: ChunkBytes, BlockBytes: ChunkBytes / 8},
+		ChunkBytes: ChunkBytes, BlockBytes: ChunkBytes / 8,
 		StripeThreshold: 2 * ChunkBytes,
 		Ring:            c.History,
 	}

@@ -49,7 +49,7 @@ func withManifest(t *testing.T, count int, test func(*testing.T, *testCluster)) 
 		if err != nil {
 			t.Fatal(err)
 		}
-		c.pins.Store([]dataset.Pin{{Rule: dataset.Rule{Dataset: evict.Dataset{Origin: "https://o", Bucket: "b"}, Manifest: c.ref}}})
+		c.pins.Store([]dataset.Pin{{Dataset: evict.Dataset{Origin: "https://o", Bucket: "b"}, Manifest: c.ref}})
 		c.expectCopies(t, dataset.MaxReplicas)
 		test(t, c)
 	})

@@ -19,7 +19,7 @@ func TestOutageCausesNoLongPause(t *testing.T) {
 // Otherwise, each renewal of any pin would request all refused objects again.
 func TestOtherPinsConcernOnlyAGapForLackOfSpace(t *testing.T) {
 	pin := func(prefix string, until int64) dataset.Pin {
-		return dataset.Pin{Rule: dataset.Rule{Dataset: evict.Dataset{Prefix: prefix}}, Until: time.Unix(until, 0)}
+		return dataset.Pin{Dataset: evict.Dataset{Prefix: prefix}, Until: time.Unix(until, 0)}
 	}
 	before := []dataset.Pin{pin("incomplete/", 1), pin("other/", 1)}
 	otherRenewed := []dataset.Pin{pin("incomplete/", 1), pin("other/", 2)}

@@ -44,7 +44,7 @@ func (s workerServer) Batch(req *pullpb.BatchRequest, out pullpb.Worker_BatchSer
 func (s *Service) Reload(
 	ctx context.Context, items []Item, cause func(chunk.Object) evict.Cause, observe func(Progress),
 ) error {
-	b := &batch{Request: Request{Op: Move, Items: items}, Service: s, reloadCause: cause}
+	b := &batch{Op: Move, Items: items, Service: s, reloadCause: cause}
 	return b.serve(ctx, func(p Progress) error {
 		observe(p)
 		return nil

@@ -99,7 +99,7 @@ func (s *Service) Apply(ctx context.Context, action Action, t *Target, report fu
 		if action == Load {
 			return s.load(ctx, t, report)
 		}
-		local := adminPass{pass: pass{inventory: p, status: &Status{}}}
+		local := adminPass{inventory: p, status: &Status{}}
 		return local.apply(ctx, action, report)
 	})
 }

@@ -13,7 +13,7 @@ func TestSourcesSelectPins(t *testing.T) {
 	of := func(prefix string) []evict.Dataset {
 		return []evict.Dataset{{Origin: "https://o", Bucket: "b", Prefix: prefix}}
 	}
-	p := &adminPass{pass: pass{inventory: &inventory{dirs: of("dir/"), emptyDirs: of("empty/"), datasets: of("set")}}}
+	p := &adminPass{inventory: &inventory{dirs: of("dir/"), emptyDirs: of("empty/"), datasets: of("set")}}
 	notFound := []string{"s3://b/file", "s3://b/gone/"}
 	for _, c := range []struct {
 		pin, stem string

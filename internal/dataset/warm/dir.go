@@ -92,7 +92,7 @@ func (s *Service) MeasurePins(ctx context.Context, dir Dir) error {
 func (s *Service) newDirPass(dir Dir) *dirPass {
 	cfg := *s.cfg // withListing replaces its metadata
 	target := &Target{Tenant: dir.Tenant, Zones: []string{cfg.Policy.Layout.Zone}, Force: dir.Force}
-	return &dirPass{pass: pass{inventory: newInventory(&cfg, target), status: &Status{}}, dir: dir, service: s}
+	return &dirPass{inventory: newInventory(&cfg, target), status: &Status{}, dir: dir, service: s}
 }
 
 // withListing lists the directory with the mount's credentials, and then calls act.

@@ -173,7 +173,7 @@ func TestMissingIsBounded(t *testing.T) {
 	for range 20_000 {
 		missing = append(missing, &Missing{Uri: strings.Repeat("k", 1000), Reason: string(pull.Forbidden)})
 	}
-	p := adminPass{pass: pass{status: &Status{}}}
+	p := adminPass{status: &Status{}}
 	p.conclude(missing)
 	expect(t, "MiB of the status", proto.Size(p.status)>>20, maxMissingBytes>>20)
 	expect(t, "counts", p.status.MissingCounts, "map[forbidden:20000]")

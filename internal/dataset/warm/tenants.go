@@ -46,7 +46,7 @@ func (p *inventory) sourceNames() iter.Seq[sourceName] {
 		visit := func(src pattern.Source) error {
 			for target := range src.Targets() {
 				b, key, err := r.locate(src.Base(), target.Name+target.Glob)
-				name := sourceName{Dataset: evict.Dataset{Origin: b.Origin, Bucket: b.Name, Prefix: key}}
+				name := sourceName{Origin: b.Origin, Bucket: b.Name, Prefix: key}
 				if target.Glob != "" {
 					name.match, name.Prefix = pattern.Matcher(key)
 				}

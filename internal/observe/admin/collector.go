@@ -67,7 +67,7 @@ func (s *Sources) WithoutNames() prometheus.Collector { return unnamed{s} }
 type unnamed struct{ *Sources }
 
 func (u unnamed) Collect(ch chan<- prometheus.Metric) {
-	all := accounting.Group{Labels: accounting.Labels{Dataset: accounting.OtherDataset}, Counters: u.Ledger.Total()}
+	all := accounting.Group{Dataset: accounting.OtherDataset, Counters: u.Ledger.Total()}
 	for _, g := range u.Ledger.Groups() {
 		all.UploadBytes = max(all.UploadBytes, g.UploadBytes)
 	}

@@ -109,7 +109,7 @@ func (sc scenario) start(t *testing.T) (*Collector, *rpctest.Cluster) {
 		for i := range 60 { // as from a list of files
 			prefix := ds
 			prefix.Prefix += fmt.Sprint("part-", i)
-			pins = append(pins, dataset.Pin{Rule: dataset.Rule{Dataset: prefix}, Until: time.Date(2040, 3, 4, 5, 6, 0, 0, time.Local)})
+			pins = append(pins, dataset.Pin{Dataset: prefix, Until: time.Date(2040, 3, 4, 5, 6, 0, 0, time.Local)})
 		}
 	}
 	if sc.degraded {

@@ -40,7 +40,7 @@ func TestExpiringPins(t *testing.T) {
 		var pins []dataset.Pin
 		for hours := 25; hours > 0; hours-- {
 			ds := evict.Dataset{Origin: "https://o", Bucket: "b", Prefix: fmt.Sprint(hours, "/")}
-			pins = append(pins, dataset.Pin{Rule: dataset.Rule{Dataset: ds}, Until: time.Now().Add(time.Duration(hours) * time.Hour)})
+			pins = append(pins, dataset.Pin{Dataset: ds, Until: time.Now().Add(time.Duration(hours) * time.Hour)})
 		}
 		for count, pattern := range map[int]string{
 			2:  `^$`,

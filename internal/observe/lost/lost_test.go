@@ -41,7 +41,7 @@ func (g *fakeGroup) set(members []member.Member, vanished ...member.Vanished) {
 }
 
 func vanished(name string) member.Vanished {
-	return member.Vanished{Member: member.Member{ID: "id-" + name, Name: name}, Since: time.Now()}
+	return member.Vanished{ID: "id-" + name, Name: name, Since: time.Now()}
 }
 
 // withLists runs two nodes, each with its own view of the membership.

@@ -38,8 +38,8 @@ func (j job) speedOverNoCache(p policy, seed uint64) float64 {
 func TestFirstEpochKeepsUpWithNoCache(t *testing.T) {
 	generate(func(seed uint64, r *rand.Rand) {
 		j := job{
-			origin: origin{stream: between(r, 40e6, 100e6), latency: seconds(between(r, 0.001, 0.3))},
-			nodes:  int(between(r, 1, 16)), workers: int(between(r, 1, 16)), shards: 4,
+			stream: between(r, 40e6, 100e6), latency: seconds(between(r, 0.001, 0.3)),
+			nodes: int(between(r, 1, 16)), workers: int(between(r, 1, 16)), shards: 4,
 			batchBlocks: readBlocks * int(between(r, 2, 12)), parseRate: 300e6,
 		}
 		j.shardBlocks = j.batchBlocks * int(between(r, 10, 30))
@@ -62,7 +62,7 @@ func TestManyNodesShareOneOrigin(t *testing.T) {
 			break
 		}
 		j := job{
-			origin: origin{stream: 80e6, latency: 50 * time.Millisecond}, nodes: nodes, workers: 2,
+			stream: 80e6, latency: 50 * time.Millisecond, nodes: nodes, workers: 2,
 			shards: 4, shardBlocks: 160, batchBlocks: 8, step: 100 * time.Millisecond, parseRate: 300e6,
 		}
 		j.link = j.demand() * 1.25

@@ -281,8 +281,8 @@ func TestFirstQueuedDeletionPrecedesTheOthers(t *testing.T) {
 func TestOutstandingSparesChangedKeys(t *testing.T) {
 	deletion := func(key string) journal.Op { return journal.Op{Kind: journal.Delete, Key: prefix + key, After: 5} }
 	v := &journal.View{Entries: []journal.Entry{
-		{Op: journal.Op{Key: prefix + "before"}, Position: 4},
-		{Op: journal.Op{Key: prefix + "after"}, Position: 5},
+		{Key: prefix + "before", Position: 4},
+		{Key: prefix + "after", Position: 5},
 	}}
 	got := outstanding(v, prefix, []journal.Op{deletion("before"), deletion("after"), deletion("../outside")})
 	if !slices.Equal(got, []journal.Op{deletion("before")}) {

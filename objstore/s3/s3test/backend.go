@@ -127,7 +127,7 @@ func (o *object) open(off, n int64) (io.ReadCloser, error) {
 	if _, err := f.Seek(off, io.SeekStart); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
-	return &contents{LimitedReader: io.LimitedReader{R: f, N: n}, file: f}, nil
+	return &contents{R: f, N: n, file: f}, nil
 }
 
 func writeObject(path string, meta map[string]string, input io.Reader) (*object, error) {

@@ -65,9 +65,9 @@ func fillValue(v reflect.Value, random *rand.Rand) {
 		v.Set(reflect.MakeMap(v.Type()))
 		v.SetMapIndex(key, value)
 	case v.Kind() == reflect.Struct:
-		for i := range v.NumField() {
-			if v.Field(i).CanSet() {
-				fillValue(v.Field(i), random)
+		for _, field := range v.Fields() {
+			if field.CanSet() {
+				fillValue(field, random)
 			}
 		}
 	default:

@@ -59,8 +59,8 @@ func (c *Client) Get(ctx context.Context, id string) ([]byte, error) {
 // Put implements [controller.Store].
 func (c *Client) Put(ctx context.Context, id string, data []byte) error {
 	m := &corev1.ConfigMap{
-		ObjectMeta: metav1.ObjectMeta{Name: id, Labels: map[string]string{recordLabel: "true"}},
-		Data:       map[string]string{recordKey: string(data)},
+		Name: id, Labels: map[string]string{recordLabel: "true"},
+		Data: map[string]string{recordKey: string(data)},
 	}
 	_, err := c.records.Update(ctx, m, metav1.UpdateOptions{})
 	if apierrors.IsNotFound(err) {
