@@ -153,11 +153,17 @@ help: ## List the targets
 
 ##@ Test
 
-check: check-python check-go ## Run the linters, which also compile every suite
+check: check-python check-go check-fix ## Run the linters, which also compile every suite
 
 MODULES := . e2e e2e/demo e2e/kubeletclient e2e/kubernetes
 check-go: ## Lint the Go modules, with every build tag; MODULES=e2e selects one
 	status=0; for module in $(MODULES); do (cd $$module && $(LINT) run) || status=1; done; exit $$status
+
+BUILD_TAGS = $(shell sed -n '/build-tags:/{n;s/[][ ]//g;p;}' .golangci.yml)
+FIX_FLAGS = -diff
+check-fix: ## Show what go fix would modernize; FIX_FLAGS= applies it
+	status=0; for module in $(MODULES); do go -C $$module fix -tags $(BUILD_TAGS) $(FIX_FLAGS) ./... || status=1; done; \
+	exit $$status
 
 $(PYTHON_LINT)/installed: deploy/python/requirements-lint.txt
 	python3 -m venv $(@D)
@@ -217,12 +223,30 @@ PYTHON ?= python3
 test-python: ## Run the Python package's tests with PYTHON=python3
 	cd deploy/python && $(PYTHON) -B -m unittest
 
+E2E_VENV = $(or $(CACHE),$(CURDIR)/.cache)/venv
+LATEST_PYTHON := 3.15
+LATEST_VENV = $(E2E_VENV)-$(LATEST_PYTHON)
+site_packages = $$($(1)/bin/python -c 'import site; print(site.getsitepackages()[0])')
+
+# This environment has only the packages that are compiled for one version of Python. It takes the others, with several
+# gigabytes of CUDA libraries, from the environment of e2e/setup. PYENV_VERSION overrides .python-version.
+$(LATEST_VENV)/installed: e2e/setup
+	./e2e/setup
+	PYENV_VERSION=$(LATEST_PYTHON) python$(LATEST_PYTHON) -m venv --clear $(@D)
+	$(@D)/bin/pip install -q --no-cache-dir --disable-pip-version-check --no-deps \
+		$$($(E2E_VENV)/bin/pip freeze | grep -iE '^(torch|numpy|pillow)==')
+	echo $(call site_packages,$(E2E_VENV)) >$(call site_packages,$(@D))/e2e.pth
+	touch $@
+
+test-python-latest: $(LATEST_VENV)/installed ## Run them with the latest Python, which must be installed (needs root)
+	$(MAKE) test-python PYTHON=$(LATEST_VENV)/bin/python
+
 e2e-setup: build
 	./e2e/setup
 
 e2e: e2e-setup ## Run the end-to-end tests (needs root)
 	SHARDWELL_BIN=$(CURDIR)/bin/shardwell ./e2e/run
-	$(MAKE) test-python PYTHON=$(or $(CACHE),$(CURDIR)/.cache)/venv/bin/python
+	$(MAKE) test-python PYTHON=$(E2E_VENV)/bin/python
 	$(E2E_GO) -C e2e/kubernetes test -count=1 -timeout 15m ./image ./chart
 
 # These packages share state between goroutines on the paths of reads and writes.
@@ -381,13 +405,20 @@ soak: e2e-setup ## Run long generated tests, 100 kills, PROGRAMS=100 programs an
 		-programs $(PROGRAMS)
 	$(E2E_GO) -C e2e test -count=1 -timeout 0 -v ./stress -soak $(SOAK)
 
-e2e-controller: export KUBEBUILDER_ASSETS = $(CURDIR)/.cache/kubernetes/conda/bin
-e2e-controller: ## Test Datasets against a real API server (needs micromamba)
+# Selects the Kubernetes that build.sh has downloaded to the directory $(1).
+with_kubernetes = KUBEBUILDER_ASSETS=$(CURDIR)/.cache/kubernetes/$(1)/bin \
+	PATH="$(CURDIR)/bin:$(CURDIR)/.cache/kubernetes/$(1)/bin:$$PATH"
+
+# The test of permissions needs an admission policy, which Kubernetes 1.29 does not have by default.
+e2e-controller: ## Test Datasets against real API servers, including the oldest supported one (needs micromamba)
 	$(BUILD) -o bin/ ./cmd/...
 	./e2e/kubernetes/build.sh download_kubernetes
-	PATH="$(CURDIR)/bin:$$KUBEBUILDER_ASSETS:$$PATH" \
+	$(call with_kubernetes,conda) \
 		$(UNIT) -tags apiserver -timeout 30m -bench . -benchtime 1x ./cmd/shardwell-controller \
 		$(if $(BRIEF),-datasets 100 -nodes 250)
+	./e2e/kubernetes/build.sh download_oldest_kubernetes
+	$(call with_kubernetes,oldest) \
+		$(UNIT) -tags apiserver -run TestDatasets -skip TestDatasets/Permissions ./cmd/shardwell-controller
 
 ##@ Benchmarks (one JSON line per measure; BENCH_FLAGS="-rounds 1" shortens most)
 
