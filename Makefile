@@ -161,9 +161,11 @@ check-go: ## Lint the Go modules, with every build tag; MODULES=e2e selects one
 
 BUILD_TAGS = $(shell sed -n '/build-tags:/{n;s/[][ ]//g;p;}' .golangci.yml)
 FIX_FLAGS = -diff
+# go fix also analyzes every dependency, which takes many minutes for the modules that import Kubernetes itself.
 check-fix: ## Show what go fix would modernize; FIX_FLAGS= applies it
-	status=0; for module in $(MODULES); do go -C $$module fix -tags $(BUILD_TAGS) $(FIX_FLAGS) ./... || status=1; done; \
-	exit $$status
+	status=0; for module in $(filter-out e2e/kube%,$(MODULES)); do \
+		go -C $$module fix -tags $(BUILD_TAGS) $(FIX_FLAGS) ./... || status=1; \
+	done; exit $$status
 
 $(PYTHON_LINT)/installed: deploy/python/requirements-lint.txt
 	python3 -m venv $(@D)
