@@ -69,8 +69,8 @@ type wholeFetch struct {
 	result Whole // without data after a failure
 }
 
-// newWhole returns a Whole with an empty buffer, or nil if obj needs a File. That is also the case if the object is open
-// or in memory, because a File then has the block or is about to get it.
+// newWhole returns a Whole with an empty buffer, or nil if obj needs a File. That is also the case if the object is
+// open or in memory, because a File then has the block or is about to get it.
 func (c *Cache) newWhole(obj chunk.Object, id chunk.ObjectID) *Whole {
 	if c.wholes.tier == nil || obj.Size <= 0 || obj.Size > c.cfg.Geometry.BlockBytes {
 		return nil
@@ -103,8 +103,8 @@ func (w *Whole) readDisk(ctx context.Context, obj chunk.Object, id chunk.ObjectI
 }
 
 // ReadWhole returns the content of the object of req, or nil if the caller must open a [File]. It uses only the fields
-// Object, Access, Cost and Requests. Like [File.StoreOnSecondRead], it does not store what a peer sends. The caller must
-// have authorized the read.
+// Object, Access, Cost and Requests. Like [File.StoreOnSecondRead], it does not store what a peer sends. The caller
+// must have authorized the read.
 func (c *Cache) ReadWhole(ctx context.Context, req chunk.Request) *Whole {
 	req.ID = req.Object.ID()
 	w := c.newWhole(req.Object, req.ID)
@@ -205,7 +205,8 @@ func (c *Cache) serveWhole(ctx context.Context, req chunk.Request, send func(chu
 	if !w.readDisk(ctx, req.Object, req.ID, c.cfg.OwnsPart(req.Object, req.ID)) || w.block.Data == nil {
 		return false, nil
 	}
-	if err := send(chunk.BlockRef{CRC: w.block.CRC, Len: len(w.block.Data), Data: w.block.Data, Hit: true}); err != nil {
+	block := chunk.BlockRef{CRC: w.block.CRC, Len: len(w.block.Data), Data: w.block.Data, Hit: true}
+	if err := send(block); err != nil {
 		return true, err
 	}
 	c.stats.ServedBytes[FromDisk].Add(req.Object.Size)

@@ -14,8 +14,8 @@ import (
 
 // A WholeReader is a [Data] that can deliver a small object without opening it.
 type WholeReader interface {
-	// ReadWhole returns the content of obj, or nil if the caller must open it. It adds any origin traffic that it causes
-	// to bytes and requests.
+	// ReadWhole returns the content of obj, or nil if the caller must open it. It adds any origin traffic that it
+	// causes to bytes and requests.
 	ReadWhole(ctx context.Context, obj chunk.Object, bytes, requests *atomic.Int64) Content
 }
 

@@ -29,7 +29,8 @@ type OriginState interface {
 	// AwaitOutage blocks until the origin is down and returns true, or until ctx is done and returns false. A long wait
 	// triggers probes of the origin, so call it only while a request is pending.
 	AwaitOutage(ctx context.Context) bool
-	// Probe starts to check whether the origin is up, so that an outage is noticed without a request. It does not block.
+	// Probe starts to check whether the origin is up, so that an outage is noticed without a request. It does not
+	// block.
 	Probe()
 	// CountStale records that expired metadata was served.
 	CountStale()

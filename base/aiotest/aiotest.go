@@ -11,13 +11,11 @@ import (
 
 // A request is struct iocb, whose zero opcode is a read.
 type request struct {
-	data             uint64
-	_                uint64
-	opcode, priority uint16
-	fd               uint32
-	buffer, bytes    uint64
-	offset           int64
-	_                [2]uint64
+	_             [5]uint32
+	fd            uint32
+	buffer, bytes uint64
+	offset        int64
+	_             [2]uint64
 }
 
 // An event is struct io_event.
@@ -49,7 +47,8 @@ func Read(path string, offsets []int64, size int) ([]byte, error) {
 		buffer := uintptr(unsafe.Pointer(&data[i*size]))
 		requests[i] = &request{fd: uint32(fd), buffer: uint64(buffer), bytes: uint64(size), offset: offset}
 	}
-	if n, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, queue, count, uintptr(unsafe.Pointer(&requests[0]))); n != count {
+	n, _, errno := unix.Syscall(unix.SYS_IO_SUBMIT, queue, count, uintptr(unsafe.Pointer(&requests[0])))
+	if n != count {
 		return nil, fmt.Errorf("io_submit: %d requests, errno %d", n, errno)
 	}
 	for done := 0; done < len(offsets); {

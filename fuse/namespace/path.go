@@ -38,7 +38,8 @@ func (ns *Namespace) CheckDir(ctx context.Context, id uint64) error {
 	return err
 }
 
-// expiredAbove returns the directories on the path to d, including d, whose entries have expired. The outermost is last.
+// expiredAbove returns the directories on the path to d, including d, whose entries have expired. The outermost is
+// last.
 func (ns *Namespace) expiredAbove(d *dirlog.Dir) (expired []ref) {
 	for ns.src.lookupNeedsList() {
 		parent, index := ns.src.Store.Owner(d.ID)

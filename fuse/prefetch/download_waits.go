@@ -107,8 +107,8 @@ func (g *Group) ReadWhole(key string, wasCached bool) {
 // Predicts reports whether reads may start the prefetch of other files.
 func (g *Group) Predicts() bool { return g.Bytes > 0 && g.Mode() != Random }
 
-// WaitedForOpen records that the open of a file has waited for the origin's metadata or permission. If the file is small
-// and in a plan, the plan then runs two more files ahead.
+// WaitedForOpen records that the open of a file has waited for the origin's metadata or permission. If the file is
+// small and in a plan, the plan then runs two more files ahead.
 func (g *Group) WaitedForOpen(key string, size int64) {
 	if size <= streamBytes && g.OnWait != nil && g.Planned != nil && g.Planned(key) {
 		g.OnWait(key, costOf(size), 2*costOf(size))

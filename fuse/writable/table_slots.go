@@ -139,7 +139,8 @@ func (t *table) save(slot int64, s state) error {
 		return syscall.ENAMETOOLONG
 	}
 	buf := make([]byte, slotBytes)
-	size, _ := binary.Encode(buf, binary.NativeEndian, record{s.attrs, uint16(len(s.key)), uint16(len(rest))}) // it fits
+	header := record{s.attrs, uint16(len(s.key)), uint16(len(rest))}
+	size, _ := binary.Encode(buf, binary.NativeEndian, header) // it fits
 	copy(buf[size:], s.key+rest)
 	_, _ = binary.Encode(buf[extensionOffset:], binary.NativeEndian, s.extension) // likewise
 	flags := slices.Concat(nameFlags[s.name], contentFlags[s.content], editFlags[s.edit], creationFlags[s.creation])

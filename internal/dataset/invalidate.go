@@ -69,7 +69,8 @@ func (s metadataServer) Invalidate(
 ) (*datasetpb.InvalidateResponse, error) {
 	ds := evictpb.DecodeDataset(req.GetDataset())
 	bucket := objstore.Bucket{Origin: ds.Origin, Name: ds.Bucket}
-	dropped, err := s.invalidate(ctx, objstore.Refresh{Bucket: bucket, Prefix: ds.Prefix, SparesNode: req.GetSparesNode()})
+	refresh := objstore.Refresh{Bucket: bucket, Prefix: ds.Prefix, SparesNode: req.GetSparesNode()}
+	dropped, err := s.invalidate(ctx, refresh)
 	return &datasetpb.InvalidateResponse{DroppedEntries: int64(dropped)}, err
 }
 

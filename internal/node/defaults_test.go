@@ -78,8 +78,12 @@ func TestSavesShowOnReadOnlyMountsWithinASecond(t *testing.T) {
 		return string(out)
 	}
 	for i, change := range []func() error{
-		func() error { return errors.Join(write("/latest", "1"), os.Mkdir(writer+"/a", 0o755), write("/a/model", "1")) },
-		func() error { return errors.Join(os.Mkdir(writer+"/b", 0o755), write("/b/model", "2"), write("/tmp", "2")) },
+		func() error {
+			return errors.Join(write("/latest", "1"), os.Mkdir(writer+"/a", 0o755), write("/a/model", "1"))
+		},
+		func() error {
+			return errors.Join(os.Mkdir(writer+"/b", 0o755), write("/b/model", "2"), write("/tmp", "2"))
+		},
 		func() error {
 			return errors.Join(os.Rename(writer+"/tmp", writer+"/latest"), os.Rename(writer+"/a", writer+"/old"),
 				os.Rename(writer+"/b", writer+"/a"))

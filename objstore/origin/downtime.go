@@ -12,7 +12,8 @@ import (
 )
 
 const (
-	// maxPastOutages bounds the outages that a node remembers for a bucket. Forgetting one only expires metadata sooner.
+	// maxPastOutages bounds the outages that a node remembers for a bucket. Forgetting one only expires metadata
+	// sooner.
 	maxPastOutages = 64
 	// A node saves its outages at this interval while one lasts. If it restarts within maxRestart of that, the time in
 	// between counts as part of the outage.

@@ -1,10 +1,10 @@
 // Package notice tells the mounts on all nodes that a directory was removed, or that its files changed.
 //
-// Without these notices, a writable mount would have to ask the origin about every directory in every path. Instead, each bucket
-// has a counter, called its generation, that changes whenever a directory is removed. Three members, chosen by the
-// ring, each keep a copy of the counter. A node increments all three copies before rmdir or rename returns. A lookup
-// reads the first copy to detect removals. Each directory has a generation too, which changes with its files. See
-// "Lookups" in docs/design/writes.md.
+// Without these notices, a writable mount would have to ask the origin about every directory in every path. Instead,
+// each bucket has a counter, called its generation, that changes whenever a directory is removed. Three members, chosen
+// by the ring, each keep a copy of the counter. A node increments all three copies before rmdir or rename returns. A
+// lookup reads the first copy to detect removals. Each directory has a generation too, which changes with its files.
+// See "Lookups" in docs/design/writes.md.
 //
 // Read-only mounts follow a log of the names that have changed; see feed.go and docs/design/metadata.md.
 //
