@@ -83,6 +83,35 @@ func TestIdentitiesAreIsolated(t *testing.T) {
 	})
 }
 
+func TestUsersRefreshSparesTheNodesMetadata(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		origin := objstoretest.NewMem()
+		origin.Put("d/k", []byte("abc"))
+		d := &guardedOrigin{Store: origin}
+		c, err := New(Config{Origins: d})
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer c.Close()
+		requests := func(identity chunk.Identity) int {
+			if _, _, err := c.Head(t.Context(), chunk.Access{Identity: identity}, maxAge(time.Minute), "d/k"); err != nil {
+				t.Fatal(err)
+			}
+			return d.requests(identity)
+		}
+		requests(chunk.NodeIdentity)
+		requests("alice")
+		for _, spares := range []bool{true, false} {
+			time.Sleep(time.Second)
+			c.Invalidate(objstore.Refresh{Bucket: bucket, Prefix: "d/", SparesNode: spares})
+			time.Sleep(time.Second)
+			if node, alice := requests(chunk.NodeIdentity), requests("alice"); (node == 0) != spares || alice != 1 {
+				t.Errorf("SparesNode %t: the node sent %d requests, and the tenant %d", spares, node, alice)
+			}
+		}
+	})
+}
+
 // deny sets the error for an identity; nil allows access.
 func (d *guardedOrigin) deny(identity chunk.Identity, err error) {
 	d.mu.Lock()
