@@ -168,9 +168,15 @@ func (f writableDirectoryFS) adopt(h *gofuse.InHeader, out *gofuse.EntryOut) {
 	ctx := f.conn().Context(h)
 	n := f.describe(out.NodeId)
 	parent := f.statusOf(ctx, f.describe(h.NodeId))
-	st := status{isKnown: true, at: time.Now(), UID: uint32(os.Geteuid()), GID: uint32(os.Getegid()), Mode: n.Mode}
-	// Only the file system knows what list the node will inherit.
-	st.HasServerACL = parent.HasServerACL || parent.DefaultACL != ""
+	st := status{
+		isKnown: true,
+		at:      time.Now(),
+		UID:     uint32(os.Geteuid()),
+		GID:     uint32(os.Getegid()),
+		Mode:    n.Mode,
+		// Only the file system knows what list the node will inherit.
+		HasServerACL: parent.HasServerACL || parent.DefaultACL != "",
+	}
 	change := objstore.PermissionChange{To: objstore.Permissions{UID: h.Uid, GID: h.Gid}}
 	if h.Uid != st.UID {
 		change.Fields |= objstore.FieldUID

@@ -3,8 +3,6 @@ package writable
 import (
 	"math/rand/v2"
 	"testing"
-
-	"github.com/shardwell/shardwell/fuse/writable/lease"
 )
 
 // The rule: each byte has the state that its owner's latest call gave it.
@@ -19,7 +17,7 @@ func TestLocksSplitByByte(t *testing.T) {
 			start := rng.Uint64N(size)
 			mode := rng.IntN(3)
 			call := lock{Owner: rng.Uint64N(owners),
-				Range: lease.Range{Start: start, End: start + rng.Uint64N(size-start), Exclusive: mode == exclusive}}
+				Start: start, End: start + rng.Uint64N(size-start), Exclusive: mode == exclusive}
 			locks = without(locks, call)
 			if mode != free {
 				locks = append(locks, call)

@@ -130,8 +130,7 @@ func (s signedObject) Stat(ctx context.Context, key string) (writer.Object, erro
 	if sizeErr != nil || timeErr != nil {
 		return writer.Object{}, cloud.ErrNotFromStore
 	}
-	o := writer.Object{Key: key, Size: size, ETag: res.Version, ModTime: modified}
-	o.User = make(map[string]string)
+	o := writer.Object{Key: key, Size: size, ETag: res.Version, ModTime: modified, User: make(map[string]string)}
 	for header := range res.Header {
 		if name, ok := strings.CutPrefix(header, "X-Goog-Meta-"); ok {
 			o.User[strings.ToLower(name)] = res.Header.Get(header)

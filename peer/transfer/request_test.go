@@ -16,9 +16,7 @@ import (
 
 func someRequest(size int64) Request {
 	o := chunk.Object{Origin: "https://s3.example.com", Bucket: "b", Key: "train/\xff0.tar", ETag: "e1", Size: size}
-	r := Request{Object: o, ID: o.ID(), Level: 3, From: "node-a"}
-	r.Span = small.ChunkSpan(size, 0)
-	return r
+	return Request{Object: o, ID: o.ID(), Level: 3, From: "node-a", Span: small.ChunkSpan(size, 0)}
 }
 
 func TestRequestRoundTrip(t *testing.T) {
