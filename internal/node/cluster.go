@@ -143,6 +143,7 @@ func (c *network) openServer(n *Node) (err error) {
 		},
 		Peers:        c.peers,
 		OriginHealth: n.origins.Health(),
+		CatchUp:      c.Group.CatchUp,
 		Control:      n.rpc,
 		Budget:       n.budget,
 	})

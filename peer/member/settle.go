@@ -1,6 +1,7 @@
 package member
 
 import (
+	"context"
 	"math/bits"
 	"slices"
 	"time"
@@ -37,6 +38,32 @@ func SettledAt(arrivals []time.Time, size int) time.Time {
 // received that list; see [SettledAt]. If the node is alone or joins a stable cluster, this happens at the first call
 // of OnChange. If the cluster keeps growing, the channel is closed after [MaxSettleTime] anyway.
 func (g *Group) Settled() <-chan struct{} { return g.settled }
+
+// CatchUp waits until OnChange has received the members that are known now, or until ctx ends. It returns at once if
+// the group has settled, or has not yet tried to join.
+//
+// Nodes that start together settle at different times, so a busy one can get requests while its ring still has only
+// the first few members. It would then send them to the wrong owners, which would download the data again.
+func (g *Group) CatchUp(ctx context.Context) {
+	select {
+	case <-g.settled:
+		return
+	default:
+	}
+	applied := g.nextApplied.Load()
+	if applied == nil {
+		return
+	}
+	select {
+	case g.endBatch <- struct{}{}:
+	default:
+	}
+	select {
+	case <-*applied:
+	case <-g.settled:
+	case <-ctx.Done():
+	}
+}
 
 // isSettled reports whether the members known at time now are settled. contact is the end of the first
 // attempt to join.

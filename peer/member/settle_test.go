@@ -71,6 +71,40 @@ func TestNodesThatStartTogetherSettleOnTheWholeCluster(t *testing.T) {
 	})
 }
 
+// The rule: a new node that has caught up has applied every member that it knew, however slowly it builds its ring.
+func TestNewNodeCatchesUpWithoutWaitingForItsBatch(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t)
+		defer c.stopAll()
+		c.add("first")
+		c.changeTime = time.Second
+		slow := c.add("slow")
+		c.changeTime = 0
+		time.Sleep(100 * time.Millisecond)
+		for i := range 10 {
+			c.add(fmt.Sprint("late-", i))
+			time.Sleep(400 * time.Millisecond)
+			known := len(slow.Members())
+			start := time.Now()
+			slow.CatchUp(t.Context())
+			if applied, _, _, _ := slow.seen(); applied < known {
+				t.Errorf("%d of %d known members are applied", applied, known)
+			}
+			if took := time.Since(start); took > 2*time.Second {
+				t.Errorf("catching up took %v, which is more than two builds", took)
+			}
+		}
+		<-slow.Settled()
+		c.add("last")
+		time.Sleep(400 * time.Millisecond)
+		start := time.Now()
+		slow.CatchUp(t.Context())
+		if took := time.Since(start); took > 0 {
+			t.Errorf("a settled node waited for %v", took)
+		}
+	})
+}
+
 // Two nodes find each other before the other seeds are up, and those do not happen to contact them.
 func TestEarlyNodesAskSeedsAgainBeforeSettling(t *testing.T) {
 	for i := range 10 {
