@@ -23,7 +23,7 @@ type modeStep struct {
 // compareSteps runs each step in a writable mount of modeFixture, and in a twin directory. The results, owners and
 // modes must agree.
 func compareSteps(t *testing.T, flags []string, steps []modeStep) {
-	const modes = `find . -name '.shardwell*' -prune -o -printf '%p %U:%G %m\n' | sort`
+	const modes = `find . -ignore_readdir_race -name '.shardwell*' -prune -o -printf '%p %U:%G %m\n' | sort`
 	shared := reachableDir(t)
 	c := start(t, cluster.Options{Nodes: 2, Flags: []string{"--origin-dir", shared}})
 	for _, durability := range []string{"bucket", "peer"} {

@@ -83,7 +83,9 @@ mv saved saved~; cp saved~ saved; mv moved moved2; cp moved2 moved3; echo b >rew
 		must(t, err)
 		return out
 	}
-	const modes = `cd "$0"; find . -mindepth 1 -name '.shardwell*' -prune -o -printf '%p %m\n' | sort`
+	// The node can delete one of its hidden files while find runs.
+	const modes = `cd "$0"
+find . -ignore_readdir_race -mindepth 1 -name '.shardwell*' -prune -o -printf '%p %m\n' | sort`
 	local := t.TempDir()
 	run(t, existing, local)
 	run(t, script, local, local+"/src")
