@@ -66,7 +66,8 @@ type Config struct {
 
 	// OnChange receives the members, sorted by ID, and may keep the slice. Run calls it after the first attempt to
 	// join, and then whenever the members change, but at most once per Batch interval. If OnChange is slow and changes
-	// keep arriving, Run calls it less often, so that OnChange runs for only about a fifth of the time.
+	// keep arriving, Run calls it less often, so that OnChange runs for only about a fifth of the time. Until the group
+	// has settled, [Group.CatchUp] overrides both limits.
 	OnChange func([]Member)
 
 	Transport memberlist.Transport // defaults to UDP and TCP sockets
