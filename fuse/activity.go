@@ -50,11 +50,8 @@ func (s *Session) Sample() Sample {
 	if s.stats.OpenBacking.Load() == 0 {
 		return sample
 	}
-	t := s.reads.handles
-	t.byFHMu.RLock()
-	defer t.byFHMu.RUnlock()
 	left := maxSampledHandles
-	for _, h := range t.byFH {
+	for h := range s.reads.handles.all {
 		if h.Backing != 0 {
 			sample.Passthrough = append(sample.Passthrough, h.thread)
 		}

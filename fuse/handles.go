@@ -3,6 +3,7 @@ package fuse
 import (
 	"context"
 	"fmt"
+	"hash/maphash"
 	"os"
 	"sync"
 	"sync/atomic"
@@ -17,7 +18,6 @@ import (
 	"github.com/shardwell/shardwell/fuse/prefetch"
 	"github.com/shardwell/shardwell/fuse/process"
 	"github.com/shardwell/shardwell/fuse/tree"
-	"github.com/shardwell/shardwell/fuse/writable"
 	"github.com/shardwell/shardwell/objstore/chunk"
 )
 
@@ -99,6 +99,17 @@ type inode struct {
 // An openKey identifies the OPEN request that created a handle.
 type openKey struct{ request, node uint64 }
 
+// A handleShard holds the handles of some nodes. An open may hold its lock while it waits for a disk, which then delays
+// only the opens and closes of these nodes.
+type handleShard struct {
+	mu        sync.Mutex
+	byRequest map[openKey]*handle
+	inodes    map[uint64]inode
+}
+
+// handleShards is about the number of cores of a large node.
+const handleShards = 128
+
 // A handleTable tracks open files and mirrors them in the handover state.
 type handleTable struct {
 	data  Data
@@ -112,63 +123,76 @@ type handleTable struct {
 	held     *heldObjects
 	meter    *process.ReadMeter
 
-	mu        sync.Mutex // an open may hold it while it waits for a disk
-	byRequest map[openKey]*handle
-	inodes    map[uint64]inode
+	shards [handleShards]handleShard
+	byFH   sync.Map // from uint64 to *handle; an entry changes only under the lock of its shard
 
-	// Changing byFH takes both locks and reading it takes either, so that reads do not wait for opens.
-	byFHMu sync.RWMutex
-	byFH   map[uint64]*handle
+	// backingMu is held while a backing ID is registered or closed, because the handover state records one of each. It is
+	// acquired after the lock of a shard.
+	backingMu sync.Mutex
 }
 
 func newHandleTable(cfg *Config, g *budget.Group, conn *kernel.Conn, stats *Stats, errs errorLog) *handleTable {
-	return &handleTable{
+	t := &handleTable{
 		data: cfg.Data, state: cfg.State, conn: conn, stats: stats, errs: errs,
 		prefetch: prefetch.Group{
 			Bytes: cfg.PrefetchBytes, Capacity: cfg.Capacity, Root: tree.DirPrefix(cfg.Prefix), Snapshot: cfg.Snapshot,
 			Layouts: g.Deferrable(budget.Memory), Histories: g.Deferrable(budget.Memory),
 		},
-		memory:    g.Account(budget.Memory),
-		held:      newHeldObjects(g),
-		meter:     process.NewReadMeter(stats.addEstimate),
-		byFH:      make(map[uint64]*handle),
-		byRequest: make(map[openKey]*handle),
-		inodes:    make(map[uint64]inode),
+		memory: g.Account(budget.Memory),
+		held:   newHeldObjects(g),
+		meter:  process.NewReadMeter(stats.addEstimate),
+	}
+	for i := range t.shards {
+		t.shards[i].byRequest = make(map[openKey]*handle)
+		t.shards[i].inodes = make(map[uint64]inode)
+	}
+	return t
+}
+
+func (t *handleTable) shardOf(node uint64) *handleShard {
+	return &t.shards[maphash.Comparable(shardSeed, node)%handleShards]
+}
+
+var shardSeed = maphash.MakeSeed()
+
+// get returns a handle or nil. It does not wait for opens.
+func (t *handleTable) get(fh uint64) *handle {
+	value, _ := t.byFH.Load(fh)
+	h, _ := value.(*handle)
+	return h
+}
+
+// all yields the open handles. It may miss those that are opened meanwhile.
+func (t *handleTable) all(yield func(*handle) bool) {
+	for _, h := range t.byFH.Range {
+		if !yield(h.(*handle)) {
+			return
+		}
 	}
 }
 
-func (t *handleTable) get(fh uint64) *handle {
-	t.byFHMu.RLock()
-	defer t.byFHMu.RUnlock()
-	return t.byFH[fh]
+func (t *handleTable) inodeOf(node uint64) inode {
+	s := t.shardOf(node)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.inodes[node]
 }
 
 // hasBacking reports whether a node is open with passthrough.
-func (t *handleTable) hasBacking(node uint64) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.inodes[node].backing != 0
-}
+func (t *handleTable) hasBacking(node uint64) bool { return t.inodeOf(node).backing != 0 }
 
 // isOpen reports whether a node has any handle.
-func (t *handleTable) isOpen(node uint64) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.inodes[node].handles > 0
-}
+func (t *handleTable) isOpen(node uint64) bool { return t.inodeOf(node).handles > 0 }
 
 // isOnlyHandle reports whether no other handle has the node of h open.
-func (t *handleTable) isOnlyHandle(h *handle) bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.inodes[h.NodeID].handles == 1
-}
+func (t *handleTable) isOnlyHandle(h *handle) bool { return t.inodeOf(h.NodeID).handles == 1 }
 
 // openedBy returns the handle that a previous server created for a resent request, or nil.
 func (t *handleTable) openedBy(in *gofuse.InHeader) *handle {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.byRequest[openKey{kernel.RequestID(in), in.NodeId}]
+	s := t.shardOf(in.NodeId)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.byRequest[openKey{kernel.RequestID(in), in.NodeId}]
 }
 
 func (t *handleTable) newHandle(in *gofuse.InHeader, obj chunk.Object) *handle {
@@ -207,20 +231,21 @@ func (t *handleTable) load(h *handle) error {
 // tryOpen creates a handle for a small file without blocking, or returns nil.
 func (t *handleTable) tryOpen(in *gofuse.InHeader, obj chunk.Object) *handle {
 	reader, isKnown := t.meter.Known(in.Pid)
-	if obj.Size > maxSmallFileBytes || !isKnown || !t.mu.TryLock() { // the holder may be waiting for a disk
+	s := t.shardOf(in.NodeId)
+	if obj.Size > maxSmallFileBytes || !isKnown || !s.mu.TryLock() { // the holder may be waiting for a disk
 		return nil
 	}
-	defer t.mu.Unlock()
-	if t.inodes[in.NodeId].backing != 0 || t.byRequest[openKey{kernel.RequestID(in), in.NodeId}] != nil {
+	defer s.mu.Unlock()
+	if s.inodes[in.NodeId].backing != 0 || s.byRequest[openKey{kernel.RequestID(in), in.NodeId}] != nil {
 		return nil
 	}
 	if !t.memory.Charge(handleBytes) {
 		return nil
 	}
 	h := t.newHandle(in, obj)
-	t.insert(h)
+	t.insert(s, h)
 	if t.state.Put(h.Handle) != nil { // the blocking path reports the error
-		t.remove(h.FH)
+		t.remove(s, h)
 		t.stats.OpenFiles.Add(-1)
 		return nil
 	}
@@ -231,20 +256,23 @@ func (t *handleTable) tryOpen(in *gofuse.InHeader, obj chunk.Object) *handle {
 
 // tryRelease releases a handle whose content was never opened, without blocking.
 func (t *handleTable) tryRelease(fh uint64) bool {
-	if !t.mu.TryLock() {
+	h := t.get(fh)
+	if h == nil || h.Backing != 0 {
 		return false
 	}
-	defer t.mu.Unlock()
-	h := t.byFH[fh]
-	if h == nil || h.Backing != 0 || !h.mu.TryLock() {
+	s := t.shardOf(h.NodeID)
+	if !s.mu.TryLock() {
+		return false
+	}
+	defer s.mu.Unlock()
+	if !h.mu.TryLock() {
 		return false
 	}
 	defer h.mu.Unlock()
-	if h.file != nil {
+	if h.file != nil || !t.remove(s, h) {
 		return false
 	}
 	h.dropContent()
-	t.remove(fh)
 	t.countClose(h)
 	t.stats.OpenFiles.Add(-1)
 	return true
@@ -274,68 +302,37 @@ func (t *handleTable) open(ctx context.Context, h *handle) error {
 }
 
 func (t *handleTable) add(h *handle) error {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.stats.Passthrough[t.chooseBacking(h)].Add(1)
-	t.insert(h)
+	s := t.shardOf(h.NodeID)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	result, unregistered := t.chooseBacking(h, s.inodes[h.NodeID])
+	if unregistered != nil {
+		t.backingMu.Lock() // until the state has the handle
+		defer t.backingMu.Unlock()
+		result = t.registerBacking(h, unregistered)
+	}
+	t.stats.Passthrough[result].Add(1)
+	t.insert(s, h)
 	return t.state.Put(h.Handle)
 }
 
-// chooseBacking sets h.Backing and h.Direct. t.mu must be held.
-func (t *handleTable) chooseBacking(h *handle) PassthroughResult {
-	ino := t.inodes[h.NodeID]
-	if ino.backing == 0 && !t.conn.Features.Passthrough.Load() {
-		return PassthroughOff
-	}
-	if ino.backing == 0 && (h.buffered || h.object.Size <= maxSmallFileBytes) {
-		return PassthroughSmall
-	}
-	h.Backing = ino.backing
-	file, ok := h.backing()
-	switch {
-	case ino.backing != 0 && ok:
-		return PassthroughUsed
-	case ino.backing != 0:
-		h.Direct = true
-		return PassthroughBroken
-	case !ok:
-		return PassthroughIncomplete
-	case ino.handles > 0:
-		return PassthroughCachedOpen
-	case h.isCurrent != nil && writable.MayChangeInPlace(file, h.object.Size):
-		return PassthroughSmall
-	}
-	var err error
-	h.Backing, err = t.conn.OpenBacking(file)
-	if err != nil {
-		t.errs.warn("kernel refused passthrough", "object", h.key, "error", err)
-		return PassthroughRefused
-	}
-	t.state.BackingOpened(h.Backing)
-	return PassthroughUsed
-}
-
-// insert indexes h, whose memory the caller has charged. t.mu must be held.
-func (t *handleTable) insert(h *handle) {
-	ino := t.inodes[h.NodeID]
+// insert indexes h, whose memory the caller has charged. s is its shard, and must be locked.
+func (t *handleTable) insert(s *handleShard, h *handle) {
+	ino := s.inodes[h.NodeID]
 	if ino.handles == 0 && h.Backing != 0 {
 		t.stats.OpenBacking.Add(1)
 	}
-	t.inodes[h.NodeID] = inode{ino.handles + 1, h.Backing}
-	t.byFHMu.Lock()
-	t.byFH[h.FH] = h
-	t.byFHMu.Unlock()
-	t.byRequest[openKey{h.Unique, h.NodeID}] = h
+	s.inodes[h.NodeID] = inode{ino.handles + 1, h.Backing}
+	t.byFH.Store(h.FH, h)
+	s.byRequest[openKey{h.Unique, h.NodeID}] = h
 	t.stats.OpenFiles.Add(1)
 	t.stats.OpenedBytes.Add(h.object.Size)
 }
 
 // release closes a handle. It ignores unknown handles, since RELEASE may be resent.
 func (t *handleTable) release(fh uint64) {
-	t.mu.Lock()
-	h := t.remove(fh)
-	t.mu.Unlock()
-	if h == nil {
+	h := t.get(fh)
+	if h == nil || !t.lockAndRemove(h) {
 		return
 	}
 	h.close()
@@ -343,44 +340,37 @@ func (t *handleTable) release(fh uint64) {
 	t.stats.OpenFiles.Add(-1)
 }
 
-// remove deletes and returns a handle, if it exists. t.mu must be held.
-func (t *handleTable) remove(fh uint64) *handle {
-	h := t.byFH[fh]
-	if h == nil {
-		return nil
+func (t *handleTable) lockAndRemove(h *handle) bool {
+	s := t.shardOf(h.NodeID)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return t.remove(s, h)
+}
+
+// remove deletes h, and reports whether the table had it. s is its shard, and must be locked.
+func (t *handleTable) remove(s *handleShard, h *handle) bool {
+	if !t.byFH.CompareAndDelete(h.FH, h) {
+		return false
 	}
-	t.byFHMu.Lock()
-	delete(t.byFH, fh)
-	t.byFHMu.Unlock()
 	t.memory.Release(handleBytes)
-	delete(t.byRequest, openKey{h.Unique, h.NodeID})
-	ino := t.inodes[h.NodeID]
+	delete(s.byRequest, openKey{h.Unique, h.NodeID})
+	ino := s.inodes[h.NodeID]
 	ino.handles--
 	if ino.handles > 0 {
-		t.inodes[h.NodeID] = ino
+		s.inodes[h.NodeID] = ino
 	} else {
-		delete(t.inodes, h.NodeID)
+		delete(s.inodes, h.NodeID)
 	}
-	if ino.handles > 0 || ino.backing == 0 {
-		t.state.Drop(fh)
-		return h
+	if ino.handles == 0 && ino.backing != 0 {
+		t.dropWithBacking(h, ino.backing)
+	} else {
+		t.state.Drop(h.FH)
 	}
-	// In this order, a crash neither leaks the backing ID nor leaves a handle
-	// that refers to a closed one.
-	t.state.ClosingBacking(ino.backing)
-	t.state.Drop(fh)
-	if err := t.conn.CloseBacking(ino.backing); err != nil {
-		t.errs.warn("cannot unregister passthrough file", "object", h.key, "error", err)
-	}
-	t.state.ClosingBacking(0)
-	t.stats.OpenBacking.Add(-1)
-	return h
+	return true
 }
 
 // restore reopens the handles of a previous server.
 func (t *handleTable) restore(objectOf func(id uint64) (chunk.Object, error)) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
 	for _, rec := range t.state.Handles() {
 		obj, err := objectOf(rec.NodeID)
 		h := &handle{Handle: rec, object: obj, key: obj.Key}
@@ -390,35 +380,24 @@ func (t *handleTable) restore(objectOf func(id uint64) (chunk.Object, error)) {
 		if err != nil {
 			t.errs.warn("cannot reopen file after restart", "object", obj.Key, "error", err)
 		}
-		if h.Backing != 0 && t.inodes[h.NodeID].handles == 0 {
+		if h.Backing != 0 && !t.isOpen(h.NodeID) {
 			h.backing() // keeps the file that the kernel still reads
 		}
 		t.memory.Force(handleBytes)
-		t.insert(h)
+		s := t.shardOf(h.NodeID)
+		s.mu.Lock()
+		t.insert(s, h)
+		s.mu.Unlock()
 	}
-}
-
-// backingIDs returns the backing IDs in use.
-func (t *handleTable) backingIDs() map[int32]bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	used := make(map[int32]bool)
-	for _, ino := range t.inodes {
-		used[ino.backing] = true
-	}
-	return used
 }
 
 // closeAll closes all files but leaves them in the handover state.
 func (t *handleTable) closeAll() {
 	defer t.prefetch.Close()
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for _, h := range t.byFH {
-		h.close()
+	for h := range t.all {
+		if t.byFH.CompareAndDelete(h.FH, h) {
+			h.close()
+			t.memory.Release(handleBytes)
+		}
 	}
-	t.memory.Release(handleBytes * int64(len(t.byFH)))
-	t.byFHMu.Lock()
-	defer t.byFHMu.Unlock()
-	clear(t.byFH)
 }

@@ -2,6 +2,8 @@ package fuse
 
 import (
 	"os"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -59,4 +61,40 @@ func TestReadDoesNotWaitForAnotherOpen(t *testing.T) {
 	}()
 	openForTest(t, m.path("flushing"))
 	<-read
+}
+
+// Files may share a lock by chance, so only one of the other opens has to finish.
+func TestOpensDoNotWaitForTheDiskOfAnotherFile(t *testing.T) {
+	o := newOrigin()
+	others := strings.Fields("a b c d e f")
+	for _, name := range append(others, "flushing") {
+		o.putSized(name, 1<<20)
+	}
+	flushing := make(chan struct{})
+	opened := make(chan struct{}, len(others))
+	flush := func() {
+		close(flushing)
+		select {
+		case <-opened:
+		case <-time.After(10 * time.Second):
+			t.Error("all opens waited for the open of another file")
+		}
+	}
+	m := mount(t, o, func(c *Config) { c.Data = flushingData{o, flush} })
+	m.needPassthrough(t)
+	var running sync.WaitGroup
+	for _, name := range others {
+		running.Go(func() {
+			<-flushing
+			fd, err := unix.Open(m.path(name), unix.O_RDONLY|unix.O_CLOEXEC, 0)
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			opened <- struct{}{}
+			unix.Close(fd)
+		})
+	}
+	openForTest(t, m.path("flushing"))
+	running.Wait()
 }

@@ -56,9 +56,7 @@ func (t *handleTable) awaitModel(ctx context.Context, h *handle) {
 		return
 	}
 	h.whole = true
-	t.mu.Lock()
-	buffered := h.buffered || t.inodes[h.NodeID].handles > 0
-	t.mu.Unlock()
+	buffered := h.buffered || t.isOpen(h.NodeID)
 	if buffered || !t.conn.Features.Passthrough.Load() {
 		h.file.Prefetch(0, h.object.Size)
 		return

@@ -312,11 +312,8 @@ func (s *Session) BeginJob(ctx context.Context) error {
 
 // OpenObjects returns the versions with the given keys that programs have open for reading, each once.
 func (s *Session) OpenObjects(keys map[string]bool) []chunk.Object {
-	t := s.reads.handles
-	t.byFHMu.RLock()
-	defer t.byFHMu.RUnlock()
 	open := make(map[chunk.Object]bool)
-	for _, h := range t.byFH {
+	for h := range s.reads.handles.all {
 		if keys[h.object.Key] {
 			open[h.object] = true
 		}
