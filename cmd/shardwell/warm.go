@@ -143,49 +143,26 @@ func (o *warmOptions) bind(cmd *cobra.Command) {
 
 // prepare validates the command line and builds the target.
 func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
-	modes := 0
-	for _, set := range []bool{o.dryRun || o.evict, o.check, o.list, o.attach != "", o.cancel != ""} {
-		if set {
-			modes++
-		}
+	if err := o.checkActionFlags(); err != nil {
+		return err
 	}
-	manages := o.list || o.attach != "" || o.cancel != ""
-	switch {
-	case modes > 1:
-		return usagef("--check, --list, --attach, --cancel and either --dry-run or --evict are mutually exclusive")
-	case o.interrupt != "detach" && o.interrupt != "cancel":
-		return usagef("--on-interrupt: %q is neither detach nor cancel", o.interrupt)
-	case o.owner != "" && o.pin == "":
-		return usagef("--owner applies only to --pin=0")
-	case manages && (len(args) > 0 || len(o.lists) > 0):
-		return usagef("--list, --attach and --cancel take no URI")
-	case manages:
+	managesWarmUps := o.list || o.attach != "" || o.cancel != ""
+	if managesWarmUps {
+		if len(args) > 0 || len(o.lists) > 0 {
+			return usagef("--list, --attach and --cancel take no URI")
+		}
 		o.target = &warm.Target{Name: cmp.Or(o.attach, o.cancel)}
 		return nil
-	case len(args) == 0 && len(o.lists) == 0:
-		return usagef("no objects specified: give a URI or a list (-f)")
-	case len(args) > warm.MaxSources:
-		return usagef("%d URIs exceed the limit of %d: put the pattern in quotes or use a list (-f)", len(args),
-			warm.MaxSources)
-	case pinned && (o.check || (o.evict && o.pin != "0")):
-		return usagef("--pin cannot be combined with --check or --evict")
-	case o.replicas < 1:
-		return usagef("--replicas: %d is less than 1", o.replicas)
-	case o.parallel < 0:
-		return usagef("--parallel: %d is less than 1", o.parallel)
 	}
-	for i := 0; i < len(args) && !o.onDir; i++ {
-		a := args[i]
-		o.addOrigin(a)
-		if _, err := pattern.ParseSource(a); err != nil {
-			var d config.Duration
-			if pinned && o.pin == defaultPin && d.UnmarshalText([]byte(a)) == nil {
-				return usagef("--pin needs an equals sign: use --pin=%s", a)
+	if err := o.checkTargetFlags(args, pinned); err != nil {
+		return err
+	}
+	if !o.onDir {
+		for _, arg := range args {
+			o.addOrigin(arg)
+			if err := o.checkURI(arg, pinned); err != nil {
+				return err
 			}
-			if !strings.Contains(a, "://") {
-				return usagef("%q is neither a directory in a mount nor a URI such as s3://BUCKET/PREFIX", a)
-			}
-			return usagef("%v", err)
 		}
 	}
 	o.target = &warm.Target{
@@ -202,6 +179,61 @@ func (o *warmOptions) prepare(s streams, args []string, pinned bool) error {
 		return err
 	}
 	return o.readLists(s.in)
+}
+
+// checkActionFlags validates the flags that select the action.
+func (o *warmOptions) checkActionFlags() error {
+	modes := 0
+	for _, set := range []bool{o.dryRun || o.evict, o.check, o.list, o.attach != "", o.cancel != ""} {
+		if set {
+			modes++
+		}
+	}
+	switch {
+	case modes > 1:
+		return usagef("--check, --list, --attach, --cancel and either --dry-run or --evict are mutually exclusive")
+	case o.interrupt != "detach" && o.interrupt != "cancel":
+		return usagef("--on-interrupt: %q is neither detach nor cancel", o.interrupt)
+	case o.owner != "" && o.pin == "":
+		return usagef("--owner applies only to --pin=0")
+	}
+	return nil
+}
+
+// checkTargetFlags validates the number of arguments and the flags of an action on objects.
+func (o *warmOptions) checkTargetFlags(args []string, pinned bool) error {
+	switch {
+	case len(args) == 0 && len(o.lists) == 0:
+		return usagef("no objects specified: give a URI or a list (-f)")
+	case len(args) > warm.MaxSources:
+		return usagef("%d URIs exceed the limit of %d: put the pattern in quotes or use a list (-f)", len(args),
+			warm.MaxSources)
+	case pinned && (o.check || (o.evict && o.pin != "0")):
+		return usagef("--pin cannot be combined with --check or --evict")
+	case o.replicas < 1:
+		return usagef("--replicas: %d is less than 1", o.replicas)
+	case o.parallel < 0:
+		return usagef("--parallel: %d is less than 1", o.parallel)
+	}
+	return nil
+}
+
+// checkURI returns a usage error that names the likely mistake if arg is not a valid URI.
+func (o *warmOptions) checkURI(arg string, pinned bool) error {
+	_, err := pattern.ParseSource(arg)
+	if err == nil {
+		return nil
+	}
+	var d config.Duration
+	isDuration := d.UnmarshalText([]byte(arg)) == nil
+	pinLacksValue := pinned && o.pin == defaultPin
+	switch {
+	case pinLacksValue && isDuration:
+		return usagef("--pin needs an equals sign: use --pin=%s", arg)
+	case !strings.Contains(arg, "://"):
+		return usagef("%q is neither a directory in a mount nor a URI such as s3://BUCKET/PREFIX", arg)
+	}
+	return usagef("%v", err)
 }
 
 // refuseUnusedFlags returns a usage error for a flag that the selected action would ignore.
