@@ -48,77 +48,127 @@ func (s Skip) lacksName() bool {
 
 // Add converts the next page to entries, and also returns the keys that it skipped. The results share memory with page.
 func (l *Lister) Add(page objstore.Page) (entries []Entry, skipped []Skip) {
-	files := make([]Entry, 0, len(page.Objects)+len(l.held))
-	files = append(files, l.held...)
-	before, greatest := l.last, l.last
-	see := func(key string) {
-		l.unsorted = l.unsorted || key < before
-		greatest = max(greatest, key)
+	c := conversion{
+		lister:   l,
+		greatest: l.last,
+		dirNames: make(map[string]struct{}, len(page.Prefixes)),
+		dirs:     make([]Entry, 0, len(page.Objects)+len(page.Prefixes)), // with room for the files
+		files:    make([]Entry, 0, len(page.Objects)+len(l.held)),
 	}
-	dirs := make(map[string]struct{}, len(page.Prefixes))
-	entries = make([]Entry, 0, len(page.Objects)+len(page.Prefixes))
-	addDir := func(part string) {
-		name := l.rules.DirName(part)
-		if why := l.rules.Check(l.prefix, name); why != OK {
-			skipped = append(skipped, Skip{l.prefix + part + "/", why})
-		} else if _, twice := dirs[name]; !twice {
-			dirs[name] = struct{}{}
-			entries = append(entries, Entry{Name: name, Kind: Dir})
-		}
-	}
+	c.files = append(c.files, l.held...)
 	for _, key := range page.Prefixes {
-		see(key)
-		rest, ok := strings.CutPrefix(key, l.prefix)
-		name, slashed := strings.CutSuffix(rest, "/")
-		if !ok || !slashed || strings.Contains(name, "/") {
-			skipped = append(skipped, Skip{key, OutsidePrefix})
-			continue
-		}
-		addDir(name)
+		c.addPrefix(key)
 	}
 	for _, o := range page.Objects {
-		see(o.Key)
-		rest, ok := strings.CutPrefix(o.Key, l.prefix)
-		name, _, below := strings.Cut(rest, "/")
-		switch why := l.rules.Check(l.prefix, name); {
-		case !ok:
-			skipped = append(skipped, Skip{o.Key, OutsidePrefix})
-		case rest == "": // directory marker
-		case below: // the origin ignored the delimiter
-			addDir(name)
-		case why != OK:
-			skipped = append(skipped, Skip{o.Key, why})
-		default:
-			files = append(files, FileEntry(name, o))
-		}
+		c.addObject(o)
 	}
-	hasStandIns := l.rules.StandIns || l.rules.ShowsAll
 	for _, key := range page.Skipped {
-		skipped = append(skipped, Skip{key, NotAFile})
-		if name, ok := strings.CutPrefix(key, l.prefix); ok && hasStandIns && l.rules.Check(l.prefix, name) == OK {
-			see(key)
-			files = append(files, Entry{Name: name, Kind: File}) // without an ETag, so that an open asks the origin
-		}
+		c.addNonFile(key)
 	}
-	hasHiddenData := func(f Entry) bool { // some tools mark a directory with an empty object
-		_, shadowed := dirs[f.Name]
-		return shadowed && f.Size > 0
+	if l.hasStandIns() && c.omitsData() {
+		c.files = append(c.files, Entry{Name: SkippedName, Kind: File})
 	}
-	if hasStandIns && (slices.ContainsFunc(skipped, Skip.lacksName) || slices.ContainsFunc(files, hasHiddenData)) {
-		files = append(files, Entry{Name: SkippedName, Kind: File})
-	}
-	l.last = greatest
+
+	l.last = c.greatest
 	l.held = nil
-	for _, f := range files {
-		_, shadowed := dirs[f.Name]
+	entries = c.dirs
+	dirsMayFollow := page.Next != "" && !l.unsorted
+	for _, f := range c.files {
 		switch {
-		case shadowed:
-			skipped = append(skipped, Skip{l.prefix + f.Name, Shadowed})
-		case page.Next != "" && !l.unsorted && Join(l.prefix, f.Name, Dir) > l.last:
+		case c.hasDir(f.Name):
+			c.skip(l.prefix+f.Name, Shadowed)
+		case dirsMayFollow && Join(l.prefix, f.Name, Dir) > l.last:
 			l.held = append(l.held, f)
 		default:
 			entries = append(entries, f)
 		}
 	}
-	return entries, skipped
+	return entries, c.skipped
+}
+
+func (l *Lister) hasStandIns() bool { return l.rules.StandIns || l.rules.ShowsAll }
+
+// A conversion divides the keys of one page into directories, files and skipped keys.
+type conversion struct {
+	lister   *Lister
+	greatest string // greatest key seen, including this page
+	dirNames map[string]struct{}
+	dirs     []Entry
+	files    []Entry // includes those that a directory hides
+	skipped  []Skip
+}
+
+// see notes the place of key in the order of the listing.
+func (c *conversion) see(key string) {
+	if key < c.lister.last {
+		c.lister.unsorted = true
+	}
+	c.greatest = max(c.greatest, key)
+}
+
+func (c *conversion) skip(key string, why Reason) { c.skipped = append(c.skipped, Skip{key, why}) }
+
+func (c *conversion) hasDir(name string) bool {
+	_, ok := c.dirNames[name]
+	return ok
+}
+
+// addDir adds the directory for one part of a key, unless the page has it already.
+func (c *conversion) addDir(part string) {
+	l := c.lister
+	name := l.rules.DirName(part)
+	if why := l.rules.Check(l.prefix, name); why != OK {
+		c.skip(l.prefix+part+"/", why)
+	} else if !c.hasDir(name) {
+		c.dirNames[name] = struct{}{}
+		c.dirs = append(c.dirs, Entry{Name: name, Kind: Dir})
+	}
+}
+
+func (c *conversion) addPrefix(key string) {
+	c.see(key)
+	rest, ok := strings.CutPrefix(key, c.lister.prefix)
+	name, slashed := strings.CutSuffix(rest, "/")
+	if !ok || !slashed || strings.Contains(name, "/") {
+		c.skip(key, OutsidePrefix)
+		return
+	}
+	c.addDir(name)
+}
+
+func (c *conversion) addObject(o objstore.Info) {
+	l := c.lister
+	c.see(o.Key)
+	rest, ok := strings.CutPrefix(o.Key, l.prefix)
+	name, _, below := strings.Cut(rest, "/")
+	switch why := l.rules.Check(l.prefix, name); {
+	case !ok:
+		c.skip(o.Key, OutsidePrefix)
+	case rest == "": // directory marker
+	case below: // the origin ignored the delimiter
+		c.addDir(name)
+	case why != OK:
+		c.skip(o.Key, why)
+	default:
+		c.files = append(c.files, FileEntry(name, o))
+	}
+}
+
+// addNonFile records a key that the origin has skipped, and adds a stand-in for it if the rules ask for one.
+func (c *conversion) addNonFile(key string) {
+	l := c.lister
+	c.skip(key, NotAFile)
+	name, ok := strings.CutPrefix(key, l.prefix)
+	if ok && l.hasStandIns() && l.rules.Check(l.prefix, name) == OK {
+		c.see(key)
+		c.files = append(c.files, Entry{Name: name, Kind: File}) // without an ETag, so that an open asks the origin
+	}
+}
+
+// omitsData reports whether the page has data that no entry leads to.
+func (c *conversion) omitsData() bool {
+	hasHiddenData := func(f Entry) bool { // some tools mark a directory with an empty object
+		return c.hasDir(f.Name) && f.Size > 0
+	}
+	return slices.ContainsFunc(c.skipped, Skip.lacksName) || slices.ContainsFunc(c.files, hasHiddenData)
 }
