@@ -218,7 +218,8 @@ func (r *resolver) discover(ctx context.Context, d *dirlog.Dir, name string, max
 	}
 	e, ok, shadowed, err := tree.Resolve(name, resp)
 	// A key that the origin rejects for its length does not exist.
-	if tooLong := errors.Is(err, objstore.ErrInvalid) && len(key) > safeKeyBytes; err != nil && !tooLong {
+	tooLong := errors.Is(err, objstore.ErrInvalid) && len(key) > safeKeyBytes
+	if err != nil && !tooLong {
 		return result{}, err
 	}
 	if shadowed {
@@ -244,24 +245,39 @@ func (r *resolver) discover(ctx context.Context, d *dirlog.Dir, name string, max
 			return r.record(d, tree.Entry{Name: name, Kind: tree.Dir}, listed, gen, r.isExpired(start, listed, maxAge))
 		}
 	}
+	return r.recordMissing(d, name, at, gen)
+}
+
+// recordMissing stores that name did not exist at the given time, and returns the newest result for it.
+func (r *resolver) recordMissing(d *dirlog.Dir, name string, at time.Time, gen dirlog.Generation) (result, error) {
 	if r.src.isStandIn(d, name) { // every listing would add it again, and both would count as changes
 		return result{}, nil
 	}
 	state := stateOf(d)
 	state.mu.Lock()
-	err = r.src.remove(state, name, at, gen)
+	err := r.src.remove(state, name, at, gen)
 	state.mu.Unlock()
 	if err != nil {
 		return result{}, err
 	}
-	r.src.missing.Add(missingKey{d, gen, name}, at)
-	for n := r.src.missing.Len(); !r.src.Missing.Set(int64(n)*missingBytes) && n > 0; n = r.src.missing.Len() {
-		r.src.missing.RemoveOldest()
-	}
+	r.src.cacheMissing(missingKey{d, gen, name}, at)
 	if index, ok := d.Find(name); ok && !d.View(index, false).Deleted { // another response was requested later
 		return r.src.result(ref{d, index}), nil
 	}
 	return result{ttl: remaining(at, r.src.maxAge.missing)}, nil
+}
+
+// cacheMissing caches a negative lookup. It then drops the oldest ones until the rest fit in their memory account.
+func (s *source) cacheMissing(key missingKey, at time.Time) {
+	s.missing.Add(key, at)
+	for {
+		n := s.missing.Len()
+		fits := s.Missing.Set(int64(n) * missingBytes)
+		if fits || n == 0 {
+			return
+		}
+		s.missing.RemoveOldest()
+	}
 }
 
 // isStandIn reports whether d lists name in place of something that cannot be read; see [tree.Rules]. A directory
