@@ -5,6 +5,7 @@ import (
 	"syscall"
 
 	"github.com/shardwell/shardwell/fuse/tree"
+	"github.com/shardwell/shardwell/objstore"
 )
 
 // catchUpSince calls catchUp for a new lock, unless no other mount has used its lease since the last call. epoch is
@@ -40,13 +41,16 @@ func (c *core) dropPages(n *node) {
 }
 
 func (f file) catchUp(ctx context.Context) (hasChanged bool, _ error) {
-	if s := f.current(); s.unsaved() && s.isJoinable() && s.Size > s.StoredSize {
+	s := f.current()
+	hasUnsavedAppends := s.unsaved() && s.isJoinable() && s.Size > s.StoredSize
+	if hasUnsavedAppends {
 		if err := f.commit(ctx); err != nil {
 			return false, err
 		}
 	}
-	s := f.current()
-	if s.isUnlinked() || s.isLost() || (s.local() && s.Size > 0) { // a store reports the conflict
+	s = f.current()
+	hasLocalData := s.local() && s.Size > 0
+	if s.isUnlinked() || s.isLost() || hasLocalData { // a store reports the conflict
 		return false, nil
 	}
 	found, err := f.fs.objects.findObject(ctx, s.key)
@@ -57,26 +61,34 @@ func (f file) catchUp(ctx context.Context) (hasChanged bool, _ error) {
 		return false, err
 	}
 	s = f.current()
-	if f.fs.cfg.hasVersion(s, found.ETag) && s.StoredSize == found.Size {
+	isUpToDate := f.fs.cfg.hasVersion(s, found.ETag) && s.StoredSize == found.Size
+	if isUpToDate {
 		return false, nil
 	}
 	if found.LinkTarget != "" || f.fs.cfg.Readers(s.ID) == PassthroughReaders {
 		return false, syscall.ESTALE
 	}
-	if s.local() && !s.isJoinable() && found.Size > 0 { // a writer's truncation now applies to that version
+	isTruncated := s.local() && !s.isJoinable()
+	if isTruncated && found.Size > 0 { // a writer's truncation now applies to that version
 		f.update(func(s *state) {
 			s.adopt(found.Info)
 			s.edit = editRewritten
 		})
 		return false, nil
 	}
+	f.switchToStored(s.key, found.Info)
+	return s.Size+found.Size > 0, nil
+}
+
+// switchToStored replaces the file's content with the version that the origin has under key.
+func (f file) switchToStored(key string, stored objstore.Info) {
 	f.closeReader()
 	f.fs.endClaim(f.node, 0)
-	mayAttach := !f.fs.nodes.state(f.fs.nodes.find(s.key)).local() // as the name's node, it would hide those changes
+	mayAttach := !f.fs.nodes.state(f.fs.nodes.find(key)).local() // as the name's node, it would hide those changes
 	f.update(func(s *state) {
-		s.adopt(found.Info)
-		s.Size = found.Size
-		s.ModTime = fileTime(found.Info).UnixNano()
+		s.adopt(stored)
+		s.Size = stored.Size
+		s.ModTime = fileTime(stored).UnixNano()
 		s.Staging = 0
 		s.become(contentStored)
 		s.CaughtUp = true
@@ -88,5 +100,4 @@ func (f file) catchUp(ctx context.Context) (hasChanged bool, _ error) {
 	for _, w := range f.writers {
 		f.setStake(w, noStake)
 	}
-	return s.Size+found.Size > 0, nil
 }
