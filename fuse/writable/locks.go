@@ -54,7 +54,7 @@ func (l locker) setLock(in *gofuse.LkIn, waits bool) gofuse.Status {
 	}
 	want := lockOf(in)
 	if in.Lk.Typ == syscall.F_UNLCK {
-		err := l.unlock(&in.InHeader, n, func(locks []lock) []lock { return without(locks, want) })
+		err := l.unlock(&in.InHeader, n, want.removeFrom)
 		return l.storeStatus(err, "unlock", l.nodes.state(n).key)
 	}
 	err := l.lock(&in.InHeader, n, want, waits)
@@ -68,14 +68,13 @@ func (l locker) setLock(in *gofuse.LkIn, waits bool) gofuse.Status {
 	return l.cfg.Status(err, "lock", l.nodes.state(n).key)
 }
 
+// lock takes want. If another process holds it, lock tries again: until it is free if waits is set, and otherwise for
+// about releaseGrace.
 func (l locker) lock(h *gofuse.InHeader, n *node, want lock, waits bool) error {
 	ctx := l.cfg.Context(h)
-	release := func(locks []lock) []lock { return without(locks, want) }
 	held, _, _ := l.locks.of(n)
-	isConversion := slices.ContainsFunc(held, func(own lock) bool {
-		return own.hasSameOwner(want) && own.Start <= want.Start && own.End >= want.End
-	})
-	if !want.Exclusive && givesUpExclusive(held, release(held)) {
+	isConversion := slices.ContainsFunc(held, want.converts)
+	if !want.Exclusive && givesUpExclusive(held, without(held, want)) {
 		if err := l.publish(h, n); err != nil {
 			return err
 		}
@@ -86,16 +85,8 @@ func (l locker) lock(h *gofuse.InHeader, n *node, want lock, waits bool) error {
 	for attempts := 0; ; attempts++ {
 		_, changed := l.locks.status()
 		epoch, err := l.take(ctx, n, want)
-		switch {
-		case err != nil:
-		case !isConversion:
-			err = l.catchUpSince(ctx, n, epoch)
-			if err != nil {
-				_ = l.change(n, release) // the first error matters
-			}
-		case kernel.IsResent(h): // the previous process may have taken the lock, and stopped while it was catching up
-			_, err = l.catchUp(ctx, n)
-			l.dropPages(n)
+		if err == nil {
+			err = l.catchUpAfterTake(ctx, h, n, want, epoch, isConversion)
 		}
 		local, isLocal := errors.AsType[blocked](err)
 		isRemote := isTaken(err)
@@ -105,33 +96,68 @@ func (l locker) lock(h *gofuse.InHeader, n *node, want lock, waits bool) error {
 		if attempts == 0 {
 			blockedSince = time.Now()
 		}
-		isStillOpen := func() bool { return isLocal && l.hasOpen(local.by.Process, l.nodes.get(local.by.Node)) }
-		if !waits && (time.Since(blockedSince) >= releaseGrace || isStillOpen()) {
+		if !waits && !l.mayBeClosing(err, blockedSince) {
 			return syscall.EAGAIN
 		}
-		if waits && want.IsFlock && isConversion { // or two such calls would wait for each other
-			isConversion = false
-			_ = l.change(n, release) // the next attempt reports a loss
-		}
-		stopWaiting()
-		if waits && isLocal && !want.IsFlock {
-			var isDeadlock bool
-			stopWaiting, isDeadlock = l.locks.beginWait(want.Owner, local.by.Owner)
-			if isDeadlock {
-				return syscall.EDEADLK
+		pause := releaseGrace / 3
+		if waits {
+			if want.IsFlock && isConversion { // or two such calls would wait for each other
+				isConversion = false
+				_ = l.change(n, want.removeFrom) // the next attempt reports a loss
 			}
+			stopWaiting()
+			if isLocal && !want.IsFlock {
+				var isDeadlock bool
+				stopWaiting, isDeadlock = l.locks.beginWait(want.Owner, local.by.Owner)
+				if isDeadlock {
+					return syscall.EDEADLK
+				}
+			}
+			pause = lease.Pause(attempts)
 		}
-		pause := lease.Pause(attempts)
-		if !waits {
-			pause = releaseGrace / 3
-		}
-		if isRemote {
+		if isRemote { // no change on this mount can free it
 			changed = nil
 		}
 		if err := backoff.SleepOrWake(ctx, pause, changed); err != nil {
 			return err
 		}
 	}
+}
+
+// converts reports whether l lies within a lock that its owner holds already.
+func (l lock) converts(held lock) bool {
+	return held.hasSameOwner(l) && held.Start <= l.Start && held.End >= l.End
+}
+
+// removeFrom returns what remains of locks when the owner of l releases its range.
+func (l lock) removeFrom(locks []lock) []lock { return without(locks, l) }
+
+// catchUpAfterTake brings the content of n up to date for a lock that was just taken. If that fails for a new lock, it
+// releases the lock.
+func (l locker) catchUpAfterTake(
+	ctx context.Context, h *gofuse.InHeader, n *node, taken lock, epoch uint64, isConversion bool,
+) (err error) {
+	switch {
+	case !isConversion:
+		err = l.catchUpSince(ctx, n, epoch)
+		if err != nil {
+			_ = l.change(n, taken.removeFrom) // the first error matters
+		}
+	case kernel.IsResent(h): // the previous process may have taken the lock, and stopped while it was catching up
+		_, err = l.catchUp(ctx, n)
+		l.dropPages(n)
+	}
+	return err
+}
+
+// mayBeClosing reports whether the holder of a conflicting lock may have closed its file; see releaseGrace.
+func (l locker) mayBeClosing(conflict error, blockedSince time.Time) bool {
+	if time.Since(blockedSince) >= releaseGrace {
+		return false
+	}
+	local, isLocal := errors.AsType[blocked](conflict)
+	isStillOpen := isLocal && l.hasOpen(local.by.Process, l.nodes.get(local.by.Node))
+	return !isStillOpen
 }
 
 // take tries once to add want to the locks of n. It returns the epoch of the lease.
