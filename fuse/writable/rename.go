@@ -89,43 +89,38 @@ func (r renamer) Rename(_ <-chan struct{}, in *gofuse.RenameIn, oldName, newName
 // renameFile moves src to the key to, replacing dst unless that is nil. A file with changes is
 // stored under the new name at once, because its writer may ignore the result of close. The node
 // changes last, so a resent request can repeat the steps at the origin.
-func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *node, to string) (err error) {
+func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *node, to string) error {
 	h := &in.InHeader
+	source := file{src, r.core}
 	defer r.lockAll(src, dst)()
 	old := r.nodes.state(src)
 	writer, lost := r.nodes.lost.Peek(old.key)
 	populator, isInTransit := r.transit(old)
-	switch caller, _ := process.ID(h.Pid); {
-	case ctx.Err() != nil:
-		return ctx.Err()
-	case old.isLost() || (lost && writer == caller && !old.local()):
-		return errDiscarded // the object lacks data that the caller wrote
-	case isInTransit:
+	caller, _ := process.ID(h.Pid)
+	lacksCallersData := lost && writer == caller && !old.local()
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	if old.isLost() || lacksCallersData {
+		return errDiscarded
+	}
+	if isInTransit {
 		staged := src.staged
 		staged.IsInTransit = true
 		defer func() { staged.IsInTransit = false }()
-		err = file{src, r.core}.commit(ctx)
-		old = r.nodes.state(src)
-	case old.local() && old.isJoinable() && old.version.exists(): // other mounts may have appended to the old name
-		err = file{src, r.core}.commit(ctx)
+	}
+	// Other mounts may have appended to the old name.
+	mayNeedJoin := old.local() && old.isJoinable() && old.version.exists()
+	if isInTransit || mayNeedJoin {
+		if err := source.commit(ctx); err != nil {
+			return err
+		}
 		old = r.nodes.state(src)
 	}
+	e, current, err := r.takeSource(ctx, h, src, old)
+	defer e.end()
 	if err != nil {
 		return err
-	}
-	var checking errgroup.Group
-	if old.version.exists() && !kernel.IsResent(h) {
-		checking.Go(func() error { return r.checkFileUnlocked(ctx, old) })
-	}
-	e, current, err := r.takeFile(ctx, h, src)
-	defer e.end()
-	if err := cmp.Or(err, checking.Wait()); err != nil {
-		return err
-	}
-	mayBeUploaded := r.cfg.writeBehind() != Immediate // which changes its tag
-	isReplaced := !mayBeUploaded && !r.cfg.hasVersion(old, current.ETag)
-	if !old.local() && (isReplaced || old.version.kind == versionJoined) {
-		return syscall.ESTALE // the kernel repeats the lookup and the rename
 	}
 	var kept objstore.Info
 	if dst != nil {
@@ -136,7 +131,7 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 	}
 	target := r.nodes.state(dst).info()
 	target.Key = to
-	info, err := r.storeAs(ctx, in, file{src, r.core}, current, &target)
+	info, err := r.storeAs(ctx, in, source, current, &target)
 	if err != nil {
 		r.dropKept(kept)
 		return err
@@ -148,17 +143,45 @@ func (r renamer) renameFile(ctx context.Context, in *gofuse.RenameIn, src, dst *
 		file{dst, r.core}.unlinkKeeping(kept)
 	}
 	if old.local() {
-		err = r.objects.deleteObject(ctx, r.objects.removeFrom, h.NodeId, old, func(w objstore.Namespace) error {
-			return w.Delete(ctx, old.key, old.version.tag(), current)
-		})
-	}
-	if errors.Is(err, objstore.ErrChanged) { // that save counts as later than the rename
-		err = nil
+		err = r.deleteOldName(ctx, h, old, current)
 	}
 	r.followJoined(old.key, func(s *state) { s.key = to })
 	if err == nil || !r.stopped() {
 		r.endClaim(src, 0)
-		file{src, r.core}.setStored(info, target)
+		source.setStored(info, target)
+	}
+	return err
+}
+
+// takeSource is takeFile for the source of a rename, whose state is s. It also fails if another mount has locked or
+// changed the file. The caller must end the exclusion even after an error.
+func (r renamer) takeSource(
+	ctx context.Context, h *gofuse.InHeader, src *node, s state,
+) (exclusion, objstore.Target, error) {
+	var checking errgroup.Group
+	if s.version.exists() && !kernel.IsResent(h) {
+		checking.Go(func() error { return r.checkFileUnlocked(ctx, s) })
+	}
+	e, current, err := r.takeFile(ctx, h, src)
+	if err := cmp.Or(err, checking.Wait()); err != nil {
+		return e, current, err
+	}
+	mayBeUploaded := r.cfg.writeBehind() != Immediate // which changes its tag
+	isReplaced := !mayBeUploaded && !r.cfg.hasVersion(s, current.ETag)
+	if !s.local() && (isReplaced || s.version.kind == versionJoined) {
+		return e, current, syscall.ESTALE // the kernel repeats the lookup and the rename
+	}
+	return e, current, nil
+}
+
+// deleteOldName deletes the object of a file whose changes have been stored under its new name. seen is the result of
+// takeFile.
+func (r renamer) deleteOldName(ctx context.Context, h *gofuse.InHeader, old state, seen objstore.Target) error {
+	err := r.objects.deleteObject(ctx, r.objects.removeFrom, h.NodeId, old, func(w objstore.Namespace) error {
+		return w.Delete(ctx, old.key, old.version.tag(), seen)
+	})
+	if errors.Is(err, objstore.ErrChanged) { // that save counts as later than the rename
+		return nil
 	}
 	return err
 }
