@@ -31,15 +31,23 @@ func (f file) storeTime(ctx context.Context, isChosen bool) error {
 	}
 	isImmediate := f.fs.cfg.writeBehind() == Immediate
 	isFileSystem := !f.fs.cfg.Bucket.IsObjectStore()
-	if isChosen && (isFileSystem || (isLarge && isImmediate)) {
+	avoidsUpload := isFileSystem || (isLarge && isImmediate)
+	if isChosen && avoidsUpload {
 		err := f.setFileTime(ctx)
-		if !isFileSystem || !isOutdated(err) {
+		hasOtherVersion := isFileSystem && isOutdated(err)
+		if !hasOtherVersion {
 			return err
 		}
-		if isImmediate || !s.Written { // otherwise this mount's version awaits its upload
+		awaitsUpload := !isImmediate && s.Written // the origin does not have this mount's version yet
+		if !awaitsUpload {
 			return nil
 		}
 	}
+	return f.uploadWithTime(ctx, s, isChosen)
+}
+
+// uploadWithTime stores the unchanged content again, with the time in s. It requires core.paths.
+func (f file) uploadWithTime(ctx context.Context, s state, isChosen bool) error {
 	f.update(func(s *state) { s.edit = editJoinable }) // another mount's version has its own time
 	if err := f.modify(s.Size, func(*staging.File) error { return nil }); err != nil {
 		return err
