@@ -233,8 +233,7 @@ func (l *Lease) write(ctx context.Context, ranges []Range) error {
 	refusals := 0
 	slowdowns := 0
 	for attempts := 0; ; attempts++ {
-		isOld := l.version != "" && time.Since(l.seenAt) > trustedAge
-		isFresh := l.isStale || (isOld && !l.mayDelete(ranges))
+		isFresh := l.needsLoad(ranges)
 		if isFresh {
 			if err := l.load(ctx); err != nil {
 				return err
@@ -242,15 +241,11 @@ func (l *Lease) write(ctx context.Context, ranges []Range) error {
 		}
 		before := l.version
 		err := l.attempt(ctx, ranges)
-		if err == nil && len(ranges) > 0 && !l.isCertain() && slowdowns < maxSlowdowns {
+		mayHaveExpired := err == nil && len(ranges) > 0 && !l.isCertain() // the write has taken that long
+		isSlow := mayHaveExpired || objstore.IsSlowdown(err)
+		if isSlow && slowdowns < maxSlowdowns {
 			slowdowns++
-			err = objstore.ErrChanged // the write has taken so long that the hold may have expired
-		}
-		conflict, isConflict := errors.AsType[*Conflict](err)
-		isRace := errors.Is(err, objstore.ErrChanged) || (isConflict && (conflict.closing || !isFresh))
-		if objstore.IsSlowdown(err) && slowdowns < maxSlowdowns {
-			slowdowns++
-		} else if !isRace {
+		} else if !isRace(err, isFresh) {
 			return err
 		}
 		l.isStale = true
@@ -266,6 +261,20 @@ func (l *Lease) write(ctx context.Context, ranges []Range) error {
 			}
 		}
 	}
+}
+
+// needsLoad reports whether the record must be read again before a change to ranges.
+func (l *Lease) needsLoad(ranges []Range) bool {
+	isOld := l.version != "" && time.Since(l.seenAt) > trustedAge
+	return l.isStale || (isOld && !l.mayDelete(ranges))
+}
+
+// isRace reports whether a failed attempt may succeed with a newer record. isFresh is set if the record was loaded for
+// that attempt.
+func isRace(err error, isFresh bool) bool {
+	conflict, isConflict := errors.AsType[*Conflict](err)
+	mayBeOver := isConflict && (conflict.closing || !isFresh)
+	return errors.Is(err, objstore.ErrChanged) || mayBeOver
 }
 
 // maxRefusals ends the attempts to create a lease that the origin reports as both missing and present. Even in a race,
@@ -284,9 +293,9 @@ func (l *Lease) mayDelete(ranges []Range) bool {
 
 // attempt tries once to replace the mount's hold in l.record.
 func (l *Lease) attempt(ctx context.Context, ranges []Range) error {
-	holder := l.table.cfg.Holder
-	own, isListed := l.record[holder]
+	_, isListed := l.record[l.table.cfg.Holder]
 	isOwnRelease := len(ranges) == 0 && l.isCertain() // whose response was lost
+	isEmptyObject := len(l.record) == 0 && l.version != ""
 	switch {
 	case !isListed && len(l.held) > 0 && !isOwnRelease:
 		l.loss = ErrLost
@@ -297,10 +306,17 @@ func (l *Lease) attempt(ctx context.Context, ranges []Range) error {
 		return l.loss
 	case l.mayDelete(ranges):
 		return l.delete(ctx)
-	case len(ranges) == 0 && !isListed && (len(l.record) > 0 || l.version == ""):
+	case len(ranges) == 0 && !isListed && !isEmptyObject:
 		l.drop()
 		return nil
 	}
+	return l.rewrite(ctx, ranges)
+}
+
+// rewrite stores a record in which ranges are the mount's hold, unless another mount is in the way.
+func (l *Lease) rewrite(ctx context.Context, ranges []Range) error {
+	holder := l.table.cfg.Holder
+	own, isListed := l.record[holder]
 	start := time.Now()
 	now, err := l.table.cfg.Now(ctx)
 	if err != nil {
@@ -314,25 +330,35 @@ func (l *Lease) attempt(ctx context.Context, ranges []Range) error {
 	switch {
 	case len(ranges) > 0:
 		next[holder] = l.holdFor(ranges, next, expires)
-		err = l.swap(ctx, next)
-		if err == nil {
-			l.writtenAt.Store(&start)
+		if err := l.swap(ctx, next); err != nil {
+			return err
 		}
-	case isListed && !own.Closing: // if that frees the lease, Run deletes it once no write based on this hold can come
-		err = l.swap(ctx, next)
-		if err == nil && len(next) > 0 {
-			l.drop()
-		} else if err == nil {
-			l.writtenAt.Store(nil)
-			l.epoch = 0
-		}
-	default: // many servers cannot make a deletion conditional, so no other mount may be able to join first
-		err = l.swap(ctx, record{holder: {Ranges: []Range{Whole}, Expires: expires, Closing: true}})
-		if err == nil {
-			err = l.delete(ctx)
-		}
+		l.writtenAt.Store(&start)
+		return nil
+	case isListed && !own.Closing:
+		return l.leave(ctx, next)
 	}
-	return err
+	// Many servers cannot make a deletion conditional, so first keep other mounts from joining.
+	closing := record{holder: {Ranges: []Range{Whole}, Expires: expires, Closing: true}}
+	if err := l.swap(ctx, closing); err != nil {
+		return err
+	}
+	return l.delete(ctx)
+}
+
+// leave stores a record with only the holds of other mounts. If that frees the lease, [Table.Run] deletes it once no
+// write based on the mount's hold can come.
+func (l *Lease) leave(ctx context.Context, others record) error {
+	if err := l.swap(ctx, others); err != nil {
+		return err
+	}
+	if len(others) > 0 {
+		l.drop()
+		return nil
+	}
+	l.writtenAt.Store(nil)
+	l.epoch = 0
+	return nil
 }
 
 func (l *Lease) delete(ctx context.Context) error {
