@@ -43,7 +43,8 @@ func (p *problem) Error() string { return (&Error{What: p.what, Do: p.do}).Error
 func (c Config) Validate() error {
 	for _, check := range [...]func(Config) *problem{
 		checkChoices, checkGeometry, checkCacheDirs, checkAddresses, checkExposure, checkConsole, checkMember,
-		checkNode, checkOrigin, checkCredentials, checkMount, checkUsers, checkCSI, checkDeclaredMounts,
+		checkNode, checkEndpoint, checkProxy, checkClouds, checkOriginLimits, checkCredentials, checkMount,
+		checkUsers, checkCSI, checkDeclaredMounts,
 	} {
 		if p := check(c); p != nil {
 			return p
@@ -288,39 +289,57 @@ func checkNode(c Config) *problem {
 	return nil
 }
 
-func checkOrigin(c Config) *problem {
-	for _, u := range [...]struct{ name, value string }{{"endpoint", c.Endpoint}, {"proxy", c.Proxy}} {
-		if u.value == "" || (u.name == "proxy" && u.value == NoProxy) {
-			continue
-		}
-		f, _ := lookup(u.name)
-		parsed, err := url.Parse(u.value)
-		if err != nil || (parsed.Scheme != "http" && parsed.Scheme != "https") || parsed.Host == "" {
-			return &problem{
-				[]string{u.name},
-				fmt.Sprintf("%q is not a URL", f.masked(u.value)),
-				"use a value like https://s3.example.com",
-			}
-		}
-		if u.name == "endpoint" &&
-			(strings.Trim(parsed.Path, "/") != "" || parsed.RawQuery != "" || parsed.Fragment != "") {
-			return &problem{
-				[]string{u.name},
-				fmt.Sprintf("endpoint %q has a path or query", f.masked(u.value)),
-				"use only scheme, host and port; the bucket belongs in s3://BUCKET/PREFIX",
-			}
-		}
-		if u.name == "endpoint" && parsed.User != nil {
-			return &problem{
-				[]string{u.name},
-				fmt.Sprintf("endpoint %q contains credentials", f.masked(u.value)),
-				"use --credentials-file or the environment",
-			}
+// parseHTTPURL parses the value of an option that must be an HTTP or HTTPS URL.
+func parseHTTPURL(option, value string) (*url.URL, *problem) {
+	u, err := url.Parse(value)
+	isHTTP := err == nil && (u.Scheme == "http" || u.Scheme == "https")
+	if !isHTTP || u.Host == "" {
+		f, _ := lookup(option)
+		return nil, &problem{
+			[]string{option},
+			fmt.Sprintf("%q is not a URL", f.masked(value)),
+			"use a value like https://s3.example.com",
 		}
 	}
-	if p := checkClouds(c); p != nil {
+	return u, nil
+}
+
+func checkEndpoint(c Config) *problem {
+	if c.Endpoint == "" {
+		return nil
+	}
+	u, p := parseHTTPURL("endpoint", c.Endpoint)
+	if p != nil {
 		return p
 	}
+	f, _ := lookup("endpoint")
+	hasPath := strings.Trim(u.Path, "/") != ""
+	switch {
+	case hasPath || u.RawQuery != "" || u.Fragment != "":
+		return &problem{
+			[]string{"endpoint"},
+			fmt.Sprintf("endpoint %q has a path or query", f.masked(c.Endpoint)),
+			"use only scheme, host and port; the bucket belongs in s3://BUCKET/PREFIX",
+		}
+	case u.User != nil:
+		return &problem{
+			[]string{"endpoint"},
+			fmt.Sprintf("endpoint %q contains credentials", f.masked(c.Endpoint)),
+			"use --credentials-file or the environment",
+		}
+	}
+	return nil
+}
+
+func checkProxy(c Config) *problem {
+	if c.Proxy == "" || c.Proxy == NoProxy {
+		return nil
+	}
+	_, p := parseHTTPURL("proxy", c.Proxy)
+	return p
+}
+
+func checkOriginLimits(c Config) *problem {
 	if c.MaxOriginRequests < 0 || c.MaxOriginRequests > 4096 {
 		return &problem{
 			[]string{"max-origin-requests"},
