@@ -198,45 +198,7 @@ func (p *adminPass) apply(ctx context.Context, action Action, report func(*Statu
 // it removes only that snapshot's pins. An eviction leaves the pins of the snapshots that it does not name, because the
 // cache may have the last copy of their versions.
 func (p *adminPass) releasePins(ctx context.Context, action Action) {
-	pins := p.registry.Pins()
-	var pinned []evict.Dataset
-	for _, pin := range pins {
-		pinned = append(pinned, pin.Dataset)
-	}
-	remove := map[string][]evict.Dataset{p.snapshot: slices.Clone(p.datasets)} // by snapshot
-	keepManifest := false
-	for i, stem := range stems(p.objects, pinned) {
-		ds := pinned[i]
-		selected := p.selectsPin(ds, stem, p.notFound)
-		sameSnapshot := pins[i].Snapshot == p.snapshot
-		overlaps := stem != "" || slices.ContainsFunc(p.datasets, ds.Contains)
-		switch {
-		case !p.zoneSet(p.zones...).Overlaps(pins[i].Zones):
-			if selected || overlaps {
-				p.status.OtherPinZones = append(p.status.OtherPinZones, protoconv.Text(pins[i].Zones.Names()[0]))
-			}
-		case sameSnapshot && ds == objectDataset(p.snapshotManifest):
-			// The manifest stays pinned for as long as any of the snapshot's data does; see keepManifest.
-		case selected && (sameSnapshot || (p.snapshot == "" && action == Unpin)):
-			remove[pins[i].Snapshot] = append(remove[pins[i].Snapshot], ds)
-			p.countUnpinned(pins[i].Rule)
-		case action == Evict && p.snapshot == "" && pins[i].Snapshot != "":
-			if selected || overlaps {
-				p.status.Kept = addNote(p.status.Kept, noteOn(pins[i].Rule))
-			}
-		default: // the pin stays, and the user is told if it holds some of the selected data
-			keepManifest = keepManifest || sameSnapshot
-			if overlaps {
-				p.status.OtherPins = append(p.status.OtherPins, printable.String(dataset.URI(ds)))
-			}
-		}
-	}
-	if keepManifest {
-		remove[p.snapshot] = slices.DeleteFunc(remove[p.snapshot],
-			func(ds evict.Dataset) bool { return ds == objectDataset(p.snapshotManifest) })
-	}
-	p.status.OtherPins = slices.Compact(p.status.OtherPins)
-	p.status.OtherPinZones = slices.Compact(slices.Sorted(slices.Values(p.status.OtherPinZones)))
+	remove := p.choosePins(action)
 	for _, pin := range p.existingPins() {
 		if slices.Contains(remove[pin.Snapshot], pin.Dataset) {
 			p.unpinned = append(p.unpinned, pin.Rule)
@@ -250,6 +212,55 @@ func (p *adminPass) releasePins(ctx context.Context, action Action) {
 			p.registry.Unpin(ctx, datasets, snapshot, p.zoneSet(zone))
 		}
 	}
+}
+
+// choosePins returns the datasets that releasePins unpins, by snapshot. It notes in the status which pins are removed,
+// and which stay although they hold selected data.
+func (p *adminPass) choosePins(action Action) map[string][]evict.Dataset {
+	pins := p.registry.Pins()
+	var pinned []evict.Dataset
+	for _, pin := range pins {
+		pinned = append(pinned, pin.Dataset)
+	}
+	remove := map[string][]evict.Dataset{p.snapshot: slices.Clone(p.datasets)}
+	isManifest := func(ds evict.Dataset) bool { return ds == objectDataset(p.snapshotManifest) }
+	unpinsAllSnapshots := p.snapshot == "" && action == Unpin
+	keepsSnapshots := p.snapshot == "" && action == Evict
+	keepManifest := false
+	for i, stem := range stems(p.objects, pinned) {
+		pin := pins[i]
+		ds := pin.Dataset
+		selected := p.selectsPin(ds, stem, p.notFound)
+		sameSnapshot := pin.Snapshot == p.snapshot
+		overlaps := stem != "" || slices.ContainsFunc(p.datasets, ds.Contains)
+		isRelevant := selected || overlaps
+		switch {
+		case !p.zoneSet(p.zones...).Overlaps(pin.Zones):
+			if isRelevant {
+				p.status.OtherPinZones = append(p.status.OtherPinZones, protoconv.Text(pin.Zones.Names()[0]))
+			}
+		case sameSnapshot && isManifest(ds):
+			// The manifest stays pinned for as long as any of the snapshot's data does; see keepManifest.
+		case selected && (sameSnapshot || unpinsAllSnapshots):
+			remove[pin.Snapshot] = append(remove[pin.Snapshot], ds)
+			p.countUnpinned(pin.Rule)
+		case keepsSnapshots && pin.Snapshot != "":
+			if isRelevant {
+				p.status.Kept = addNote(p.status.Kept, noteOn(pin.Rule))
+			}
+		default: // the pin stays, and the user is told if it holds some of the selected data
+			keepManifest = keepManifest || sameSnapshot
+			if overlaps {
+				p.status.OtherPins = append(p.status.OtherPins, printable.String(dataset.URI(ds)))
+			}
+		}
+	}
+	if keepManifest {
+		remove[p.snapshot] = slices.DeleteFunc(remove[p.snapshot], isManifest)
+	}
+	p.status.OtherPins = slices.Compact(p.status.OtherPins)
+	p.status.OtherPinZones = slices.Compact(slices.Sorted(slices.Values(p.status.OtherPinZones)))
+	return remove
 }
 
 // countUnpinned adds a removed pin to the status.
