@@ -275,6 +275,7 @@ func failure(op objstore.Op, x *exchange) error {
 	}
 	r := parseError(x)
 	class := r.class()
+	asksToWait := r.after > 0 && (class == nil || class == objstore.ErrUnexplained)
 	switch {
 	case class == objstore.ErrClockSkew && r.skew.Abs() > maxClockSkew:
 		return fmt.Errorf("%w by %v: %w", class, r.skew.Round(time.Second).Abs(), r)
@@ -292,13 +293,9 @@ func failure(op objstore.Op, x *exchange) error {
 		class = objstore.ErrNoBucket
 	case class == objstore.ErrNotExist && op == objstore.OpGet:
 		class = objstore.ErrChanged // the version existed when it was looked up
-	case class == objstore.ErrThrottled, class == objstore.ErrUnexplained && r.after > 0:
+	case class == objstore.ErrThrottled, asksToWait:
 		return &objstore.ThrottledError{After: r.after, Err: r, Unavailable: r.unavailable()}
-	}
-	if class == nil {
-		if r.after > 0 {
-			return &objstore.ThrottledError{After: r.after, Err: r, Unavailable: r.unavailable()}
-		}
+	case class == nil:
 		return r
 	}
 	return fmt.Errorf("%w: %w", class, r)
