@@ -83,25 +83,8 @@ func (s *standIn) respond(r *http.Request) *httptest.ResponseRecorder {
 }
 
 func (s *standIn) write(r *http.Request) *httptest.ResponseRecorder {
-	completes := r.Method == http.MethodPost && r.URL.Query().Has("uploadId")
-	hasContent := r.Method == http.MethodPut && r.Header.Get(copySourceHeader) == ""
-	if s.dialect.DefaultRetention && hasContent && r.Header.Get("Content-Md5") == "" {
-		return refusal{http.StatusBadRequest, "InvalidRequest"}.explain(
-			"Content-MD5 OR x-amz-checksum- HTTP header is required for requests with Object Lock parameters")
-	}
-	etag := s.etag(r.URL.Path)
-	if etag == "" && s.deleted[r.URL.Path] {
-		etag = "delete-marker"
-	}
-	if refused := s.dialect.evaluate(r, etag); refused != (refusal{}) {
-		if completes && refused == preconditionFailed && s.dialect.ConflictAbortsUpload {
-			r.Method = http.MethodDelete
-			s.forward(r)
-		}
-		return refused.response()
-	}
-	if completes && s.isSpoiled(r) {
-		return refusal{http.StatusConflict, "ConditionalRequestConflict"}.response()
+	if response := s.refuseWrite(r); response != nil {
+		return response
 	}
 	if s.dialect.DeletedKeysExist && r.Method == http.MethodDelete && !r.URL.Query().Has("uploadId") {
 		s.deleted[r.URL.Path] = true
@@ -124,15 +107,49 @@ func (s *standIn) write(r *http.Request) *httptest.ResponseRecorder {
 	attributes := s.takeAttributes(r, source)
 	response := s.forward(r)
 	s.record(r, response, attributes)
-	if completes { // gofakes3 reports another ETag than it stores
-		replacement := "${1}" + strings.ToLower(s.etag(r.URL.Path))
-		if s.dialect.EmptyCompletionETag {
-			replacement = "${1}"
-		}
-		response.Body = bytes.NewBufferString(etagElement.ReplaceAllString(response.Body.String(), replacement))
+	if isCompletion(r) {
+		s.correctCompletionETag(response, r.URL.Path)
 	}
 	s.spellETags(response, true)
 	return response
+}
+
+// isCompletion reports whether r completes a multipart upload.
+func isCompletion(r *http.Request) bool {
+	return r.Method == http.MethodPost && r.URL.Query().Has("uploadId")
+}
+
+// refuseWrite returns the response with which the dialect refuses r, or nil if the write may proceed.
+func (s *standIn) refuseWrite(r *http.Request) *httptest.ResponseRecorder {
+	hasContent := r.Method == http.MethodPut && r.Header.Get(copySourceHeader) == ""
+	if s.dialect.DefaultRetention && hasContent && r.Header.Get("Content-Md5") == "" {
+		return refusal{http.StatusBadRequest, "InvalidRequest"}.explain(
+			"Content-MD5 OR x-amz-checksum- HTTP header is required for requests with Object Lock parameters")
+	}
+	etag := s.etag(r.URL.Path)
+	if etag == "" && s.deleted[r.URL.Path] {
+		etag = "delete-marker"
+	}
+	if refused := s.dialect.evaluate(r, etag); refused != (refusal{}) {
+		if isCompletion(r) && refused == preconditionFailed && s.dialect.ConflictAbortsUpload {
+			r.Method = http.MethodDelete
+			s.forward(r)
+		}
+		return refused.response()
+	}
+	if isCompletion(r) && s.isSpoiled(r) {
+		return refusal{http.StatusConflict, "ConditionalRequestConflict"}.response()
+	}
+	return nil
+}
+
+// correctCompletionETag replaces the ETag in the response to a completion. gofakes3 reports another than it stores.
+func (s *standIn) correctCompletionETag(response *httptest.ResponseRecorder, path string) {
+	replacement := "${1}" + strings.ToLower(s.etag(path))
+	if s.dialect.EmptyCompletionETag {
+		replacement = "${1}"
+	}
+	response.Body = bytes.NewBufferString(etagElement.ReplaceAllString(response.Body.String(), replacement))
 }
 
 // isSpoiled reports whether the completion r can never succeed; see [Dialect.ChangeSpoilsUploads].
