@@ -190,7 +190,7 @@ func (c PermissionChange) Then(next PermissionChange) PermissionChange {
 	return PermissionChange{c.Fields | next.Fields, next.Apply(c.To)}
 }
 
-// AnyOwner lets [PermissionSetter.SetPermissions] change a file whoever owns it. It is not a valid user ID.
+// AnyOwner lets [PermissionSetter.SetPermissions] change a file regardless of its owner. It is not a valid user ID.
 const AnyOwner = 1<<32 - 1
 
 // A PermissionSetter is the [Namespace] of an origin whose files have owners.

@@ -5,7 +5,7 @@ import (
 	"os"
 )
 
-// A Session holds the descriptors of one mount. Whoever obtains a Session from the keeper must close it.
+// A Session holds the descriptors of one mount. A caller that obtains a Session from the keeper must close it.
 type Session struct {
 	ID       uint64   // assigned by the keeper
 	Dir      string   // mount point

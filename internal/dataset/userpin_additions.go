@@ -20,7 +20,7 @@ type pinLedger struct {
 	extents map[string]pinExtent // replaced, never modified
 }
 
-// update decides anew which files of each owner stay pinned, and reports whether a scan might unpin more.
+// update recomputes which files of each owner stay pinned, and reports whether a scan might unpin more.
 func (l *pinLedger) update() (needsScan bool) {
 	expected := make(map[string]pinnedData)
 	for owner, account := range l.budget.accounts {

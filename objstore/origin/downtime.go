@@ -70,7 +70,7 @@ type savedOutages struct {
 }
 
 // Restore continues the outages during which the previous process stopped, so that the metadata that was valid when
-// they began stays usable. It sends probes, which decide anew whether the origin is down.
+// they began stays usable. It sends probes, which determine whether the origin is still down.
 func (h *Health) Restore(state StateStore) {
 	var saved []savedOutages
 	data, err := state.ReadState(outagesName, maxOutagesBytes)

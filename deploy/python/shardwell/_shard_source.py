@@ -20,7 +20,7 @@ from ._webdataset import _Shards
 
 @dataclasses.dataclass(frozen=True)
 class Progress:
-    """What has been used of an epoch, whoever read it."""
+    """What has been used of an epoch, regardless of which worker read it."""
 
     parts: dict[int, Part]  # by the index of the shard
     held: list[Held]  # by earlier workers
