@@ -25,6 +25,12 @@ type Path struct {
 	Throttled bool          // the bucket, or the node's own limit ([Pace]), holds requests back
 }
 
+// minDistance is the round trip from which a bucket is distant. Within a region, it is 2 ms at most.
+const minDistance = 10 * time.Millisecond
+
+// IsDistant reports whether the bucket is in another region.
+func (p Path) IsDistant() bool { return p.RoundTrip >= minDistance }
+
 // A PathSample is what one response shows about a [Path].
 type PathSample struct {
 	Host string

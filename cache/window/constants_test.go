@@ -66,7 +66,7 @@ func TestBroadcastAllowsForASlowOriginButNotForItsOwnQueue(t *testing.T) {
 	wantBetween(t, "the seconds in flight on a congested path", float64(chunks)/p.rate, 2*chunkBytes/25e6, 2)
 }
 
-// minDistance
+// objstore.Path.IsDistant
 func TestOnlyAnotherRegionIsDistant(t *testing.T) {
 	for roundTrip, want := range map[time.Duration]bool{2 * ms: false, 4 * ms: false, 20 * ms: true} {
 		s := newSimulation()
