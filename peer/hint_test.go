@@ -129,3 +129,33 @@ func TestCanceledHintLeavesItsCostWithTheOwner(t *testing.T) {
 		}
 	})
 }
+
+// With an outdated ring, a new node would pass the request to the wrong owner or download the chunk itself.
+func TestServerCatchesUpBeforeItFetchesForAPeer(t *testing.T) {
+	for name, request := range map[string]func(*testing.T, *cluster){
+		"read": func(_ *testing.T, c *cluster) { c.readAll("n1") },
+		"hint": func(t *testing.T, c *cluster) {
+			if err := c.nodes["n1"].peers.Hint(t.Context(), c.hint(asNode, 0, 1)); err != nil {
+				t.Error(err)
+			}
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inCluster(t, 2, 1000, func(t *testing.T, c *cluster) {
+				const catchUpTime = 100 * time.Millisecond
+				c.nodes["n0"].catchUpTime = catchUpTime
+				start := time.Now()
+				c.origin.delay = func(context.Context) error {
+					if waited := time.Since(start); waited < catchUpTime {
+						t.Errorf("the origin was asked after %v", waited)
+					}
+					return nil
+				}
+				request(t, c)
+				if _, total := c.origin.copies(); total != 1 {
+					t.Errorf("the origin sent %d blocks, want 1", total)
+				}
+			})
+		})
+	}
+}

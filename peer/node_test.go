@@ -92,6 +92,7 @@ type node struct {
 	stop        func()
 	corrupt     func(*chunk.BlockRef) // modifies outgoing blocks
 	latency     time.Duration         // of each response
+	catchUpTime time.Duration         // until the ring has the known members
 	dropCorrupt bool                  // drop blocks that are reported corrupt
 	beforeSend  func(ctx context.Context, index uint32) error
 	ctx         context.Context // parent of all flights
@@ -388,6 +389,7 @@ func (c *cluster) start(id string) *node {
 	peers.health.Slow.Share(replicated.NewOverlay(endpoint, c.table), c.table)
 	srv, err := NewServer(ServerConfig{Self: id, Geometry: small, Blocks: n, Metadata: n, Members: c.members, Stats: peers.Stats(),
 		Transfer: stats, Security: c.security, Logger: logger, Peers: peers, OriginHealth: n.health, Control: endpoint,
+		CatchUp: func(context.Context) { time.Sleep(n.catchUpTime) },
 	})
 	if err != nil {
 		c.t.Fatal(err)
