@@ -260,8 +260,8 @@ CONCURRENT := ./objstore ./base/budget ./objstore/origin ./cache ./cache/mem ./c
 # So do these, but their full tests take many minutes with the race detector.
 CONCURRENT_SHORT := ./cache/disk ./internal/write/writeback
 
-race: ## Run the tests of the concurrent packages with the race detector (needs gcc)
-	$(RACE) -timeout 60m $(CONCURRENT)
+race: ## Run the tests of the concurrent packages with the race detector; BRIEF=1 only the short ones (needs gcc)
+	$(RACE) $(if $(BRIEF),-short) -timeout 60m $(CONCURRENT)
 	$(RACE) -short $(CONCURRENT_SHORT)
 
 # .ci/run fills the build cache for the later parts of e2e and for race while earlier tests wait for timers.
