@@ -71,7 +71,7 @@ func TestQualifyRunsWhatHasNotPassedOnThisCode(t *testing.T) {
 		{"change internal/simulation/doc.go; qualify base", "ci long race soak", "", true},
 		{"CASES=one qualify HEAD", "combinations bench", `WORSE than.*\n  save: 2 / 1 s\n$`, true},
 		{"touch cache/new.go; qualify base", "", "uncommitted changes", false},
-		{"change cache/new.go; qualify base month", "month", `ci .* passed, STALE\nmonth .* passed\n`, false},
+		{"change cache/new.go; qualify base month", "month", `long .* passed, STALE\nmonth .* passed\n`, false},
 		{"change Makefile; qualify base none", "", `month .* passed, STALE`, false},
 	} {
 		cmd := exec.Command("sh", "-ec", change+c.command)
