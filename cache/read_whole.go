@@ -72,7 +72,7 @@ type wholeFetch struct {
 // newWhole returns a Whole with an empty buffer, or nil if obj needs a File. That is also the case if the object is
 // open or in memory, because a File then has the block or is about to get it.
 func (c *Cache) newWhole(obj chunk.Object, id chunk.ObjectID) *Whole {
-	if obj.Size <= 0 || obj.Size > c.cfg.Geometry.BlockBytes {
+	if c.wholes.tier == nil || obj.Size <= 0 || obj.Size > c.cfg.Geometry.BlockBytes {
 		return nil
 	}
 	c.mu.Lock()
@@ -92,9 +92,6 @@ func (c *Cache) newWhole(obj chunk.Object, id chunk.ObjectID) *Whole {
 
 // readDisk fills w if the disk has the object. It reports false if the object needs a File.
 func (w *Whole) readDisk(ctx context.Context, obj chunk.Object, id chunk.ObjectID, owned bool) bool {
-	if w.c.wholes.tier == nil {
-		return w.c.cfg.Disk == nil
-	}
 	trace := activity.From(ctx)
 	defer trace.Set(trace.Set(activity.Disk))
 	reads := &w.c.diskReads

@@ -114,31 +114,10 @@ func (o *slowOwner) Fetch(_ context.Context, _ chunk.Request, deliver chunk.Deli
 }
 
 func TestSimultaneousWholeReadsShareARequest(t *testing.T) {
-	t.Run("disk", func(t *testing.T) {
-		testSharedWholeReads(t, func(origin *objstoretest.Mem, cfg cache.Config) *cache.Cache {
-			return startWholeCache(t, t.TempDir(), origin, cfg)
-		})
-	})
-	t.Run("no disk", func(t *testing.T) {
-		testSharedWholeReads(t, func(origin *objstoretest.Mem, cfg cache.Config) *cache.Cache {
-			cfg.Geometry = chunk.DefaultGeometry()
-			cfg.Arena = newArena(t, cfg.Geometry, 256)
-			cfg.Origin = &cache.OriginFetcher{Geometry: cfg.Geometry, Origins: oneStore{origin}, Arena: cfg.Arena}
-			c, err := cache.New(cfg)
-			if err != nil {
-				t.Fatal(err)
-			}
-			t.Cleanup(func() { c.Close() })
-			return c
-		})
-	})
-}
-
-func testSharedWholeReads(t *testing.T, start func(*objstoretest.Mem, cache.Config) *cache.Cache) {
 	origin := objstoretest.NewMem()
 	owner := &slowOwner{data: []byte("a sample"), release: make(chan struct{})}
 	obj := object(origin, "sample", owner.data)
-	c := start(origin, cache.Config{
+	c := startWholeCache(t, t.TempDir(), origin, cache.Config{
 		Peers:    owner,
 		Level:    func(chunk.Request) chunk.Level { return chunk.LevelOwner + 2 },
 		OwnsPart: func(chunk.Object, chunk.ObjectID) bool { return false },
