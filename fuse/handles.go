@@ -41,7 +41,7 @@ type handle struct {
 	// on a writable mount, and only if there is an object.
 	isCurrent func() bool
 	whole     bool        // the file holds a model that is about to be loaded in full
-	isLazy    bool        // the first read opens the content, if that is necessary
+	isLazy    bool        // content has the file, so a read opens the object only if it needs to
 	buffered  bool        // must not become the first user of passthrough
 	moved     atomic.Bool // object has ceased to exist
 
