@@ -7,7 +7,9 @@ import (
 	"strconv"
 	"syscall"
 	"time"
+	"unsafe"
 
+	gofuse "github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
 	"github.com/shardwell/shardwell/fuse/process"
@@ -163,7 +165,7 @@ type watcher struct {
 // keeps the file open.
 //
 // Nor does the kernel send one for an O_DIRECT read. A process cannot finish exiting until those that it has submitted
-// with libaio are answered.
+// with libaio are answered. Any thread can collect their results, so they are canceled only if the whole process exits.
 func (w *watcher) interrupted(r *request, now time.Time) bool {
 	h := &r.header
 	pending := signals(0)
@@ -173,6 +175,8 @@ func (w *watcher) interrupted(r *request, now time.Time) bool {
 	}
 	reported := r.reported.Load()
 	switch {
+	case r.isDirectRead && reported == 0 && (!ok || w.isExiting(h.Pid)):
+		return r.process != 0 && w.isProcessExiting(r.process)
 	case !ok && reported == 0:
 		return w.samePIDNamespace && h.Opcode == opRead && now.Sub(r.start) >= signalGrace && exited(h.Pid)
 	case !ok:
@@ -201,6 +205,21 @@ func (w *watcher) interrupted(r *request, now time.Time) bool {
 
 // exited reports whether a thread no longer exists. ID 0 denotes another PID namespace.
 func exited(tid uint32) bool { return tid != 0 && unix.Kill(int(tid), 0) == unix.ESRCH }
+
+// isDirectRead reports whether req is a READ of a file that was opened with O_DIRECT.
+func isDirectRead(req []byte) bool {
+	isRead := headerOf(req).Opcode == opRead && len(req) >= int(unsafe.Sizeof(gofuse.ReadIn{}))
+	return isRead && as[gofuse.ReadIn](req).Flags&unix.O_DIRECT != 0
+}
+
+// isProcessExiting reports whether all threads of a process have begun to exit.
+func (w *watcher) isProcessExiting(id uint32) bool {
+	threads, err := process.Threads(id)
+	if err != nil {
+		return w.samePIDNamespace && process.Gone(err)
+	}
+	return !slices.ContainsFunc(threads, func(tid uint32) bool { return !w.isExiting(tid) && !exited(tid) })
+}
 
 // isExiting reports whether a thread has begun to exit.
 func (w *watcher) isExiting(tid uint32) bool {

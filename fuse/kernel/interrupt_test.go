@@ -2,6 +2,7 @@ package kernel
 
 import (
 	"os"
+	"os/exec"
 	"syscall"
 	"testing"
 	"time"
@@ -55,6 +56,40 @@ func TestSignalSets(t *testing.T) {
 	for _, n := range []syscall.Signal{33, 34, 64} {
 		if slowSignals&setOf(n) == 0 {
 			t.Errorf("signal %d interrupts at once", n)
+		}
+	}
+}
+
+// Any thread can collect the result of an asynchronous read, so the read ends with its process and not with its thread.
+func TestDirectReadOutlivesItsThread(t *testing.T) {
+	const missing = 1 << 30
+	child := exec.Command(os.Args[0], "-test.run=^$")
+	if err := child.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer child.Wait()
+	if err := unix.Waitid(unix.P_PID, child.Process.Pid, new(unix.Siginfo), unix.WEXITED|unix.WNOWAIT, nil); err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		name             string
+		process          int
+		samePIDNamespace bool
+		ends             bool
+	}{
+		{"running", os.Getpid(), true, false},
+		{"unknown", 0, true, false},
+		{"exiting", child.Process.Pid, true, true},
+		{"exiting, after a restart", child.Process.Pid, false, true},
+		{"gone", missing, true, true},
+		{"invisible", missing, false, false},
+	} {
+		w := watcher{samePIDNamespace: c.samePIDNamespace}
+		r := &request{start: time.Now(), isDirectRead: true, process: uint32(c.process)}
+		r.header.Opcode = opRead
+		r.header.Pid = missing
+		if got := w.interrupted(r, r.start.Add(time.Minute)); got != c.ends {
+			t.Errorf("%s: canceled: %t", c.name, got)
 		}
 	}
 }

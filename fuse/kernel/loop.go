@@ -39,6 +39,8 @@ type request struct {
 	start          time.Time
 	reported       atomic.Int64 // time of the INTERRUPT in Unix nanoseconds, or 0
 	trace          activity.Trace
+	isDirectRead   bool   // a READ with O_DIRECT, which can outlive its thread
+	process        uint32 // of the caller of such a read; 0 if it is unknown
 
 	attempt context.Context // if not nil, what Conn.Context returns; guarded by inflight.mu
 
@@ -139,6 +141,10 @@ func (c *Conn) dispatch(ctx context.Context, req []byte, suspect bool) (*request
 		return nil, readAgain
 	}
 	r := &request{header: *h, suspect: suspect, start: time.Now()}
+	if isDirectRead(req) {
+		r.isDirectRead = true
+		r.process, _ = process.ID(h.Pid)
+	}
 	cause, _ := initialCause(h.Opcode)
 	r.trace.Set(cause)
 	r.ctx, r.cancel = context.WithCancel(activity.With(ctx, &r.trace))

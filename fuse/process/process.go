@@ -73,6 +73,17 @@ func ID(thread uint32) (uint32, error) {
 	return uint32(id), err
 }
 
+// Threads returns the thread IDs of a process.
+func Threads(id uint32) ([]uint32, error) {
+	entries, err := os.ReadDir(procPath(id, "task"))
+	var threads []uint32
+	for _, e := range entries {
+		thread, _ := strconv.ParseUint(e.Name(), 10, 32) // every name is a number
+		threads = append(threads, uint32(thread))
+	}
+	return threads, err
+}
+
 // CheckAccess returns an error unless this process may inspect a running thread. Without that
 // permission, the kernel reports every exit code as zero.
 func CheckAccess(thread uint32) error {
