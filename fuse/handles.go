@@ -126,8 +126,8 @@ type handleTable struct {
 	shards [handleShards]handleShard
 	byFH   sync.Map // from uint64 to *handle; an entry changes only under the lock of its shard
 
-	// backingMu is held while a backing ID is registered or closed, because the handover state records one of each. It is
-	// acquired after the lock of a shard.
+	// backingMu is held while a backing ID is registered or closed, because the handover state records one of each.
+	// It is acquired after the lock of a shard.
 	backingMu sync.Mutex
 }
 
