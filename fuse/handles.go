@@ -99,8 +99,8 @@ type inode struct {
 // An openKey identifies the OPEN request that created a handle.
 type openKey struct{ request, node uint64 }
 
-// A handleShard holds the handles of some nodes. An open may hold its lock while it waits for a disk, which then delays
-// only the opens and closes of these nodes.
+// A handleShard holds the handles of some inodes. An open may hold the shard's lock while it waits for a disk. That
+// delays only the opens and closes of these inodes.
 type handleShard struct {
 	mu        sync.Mutex
 	byRequest map[openKey]*handle
@@ -124,7 +124,7 @@ type handleTable struct {
 	meter    *process.ReadMeter
 
 	shards [handleShards]handleShard
-	byFH   sync.Map // from uint64 to *handle; an entry changes only under the lock of its shard
+	byFH   sync.Map // from uint64 to *handle; except in closeAll, a change needs the lock of the shard
 
 	// backingMu is held while a backing ID is registered or closed, because the handover state records one of each.
 	// It is acquired after the lock of a shard.

@@ -2,7 +2,8 @@ package objstore
 
 // A distant connection that starts on a full link loses packets in slow start, and then stays ten times slower than the
 // older ones for many seconds. That costs nothing while the older ones keep the link full. But once the reader waits
-// for the slow response, they have no more requests. The rest of that response then moves to one of them.
+// for the slow response, the older connections become idle. The Hedger then requests the rest of that response on one
+// of them, and closes the slow connection. This file calls that a move.
 
 import (
 	"slices"

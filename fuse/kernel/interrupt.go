@@ -174,8 +174,9 @@ func (w *watcher) interrupted(r *request, now time.Time) bool {
 		pending, ok = w.pending(h.Pid)
 	}
 	reported := r.reported.Load()
+	mayOutliveThread := r.isDirectRead && reported == 0
 	switch {
-	case r.isDirectRead && reported == 0 && (!ok || w.isExiting(h.Pid)):
+	case mayOutliveThread && (!ok || w.isExiting(h.Pid)):
 		return r.process != 0 && w.isProcessExiting(r.process)
 	case !ok && reported == 0:
 		return w.samePIDNamespace && h.Opcode == opRead && now.Sub(r.start) >= signalGrace && exited(h.Pid)
