@@ -15,8 +15,9 @@ import (
 	"github.com/shardwell/shardwell/objstore/objstoretest"
 )
 
-// appendAtOnce makes several mounts append the same line to a new log. It returns the number of requests.
-func appendAtOnce(t *testing.T, mounts int) int64 {
+// appendAtOnce makes several mounts append the same line to a new log. It returns the number of requests. If
+// isResent is set, each write arrives a second time, as after a restart.
+func appendAtOnce(t *testing.T, mounts int, isResent bool) int64 {
 	r := &race{mem: objstoretest.NewMem()}
 	r.area.Dir = t.TempDir()
 	r.area.Fsync = func(*os.File) error { return nil }
@@ -30,7 +31,12 @@ func appendAtOnce(t *testing.T, mounts int) int64 {
 			var out gofuse.CreateOut
 			f.Create(nil, &gofuse.CreateIn{InHeader: h, Flags: flags}, "log", &out)
 			h.NodeId = out.NodeId
-			f.Write(nil, &gofuse.WriteIn{InHeader: h, Fh: out.Fh, Flags: flags}, []byte("line\n"))
+			write := gofuse.WriteIn{InHeader: h, Fh: out.Fh, Flags: flags}
+			f.Write(nil, &write, []byte("line\n"))
+			if isResent {
+				write.Unique |= 1 << 63 // see kernel.IsResent
+				f.Write(nil, &write, []byte("line\n"))
+			}
 			closes.Go(func() {
 				f.Flush(nil, &gofuse.FlushIn{InHeader: h, Fh: out.Fh})
 				f.Release(nil, &gofuse.ReleaseIn{InHeader: h, Fh: out.Fh})
@@ -50,9 +56,13 @@ func TestAppendsOfManyMountsAreJoined(t *testing.T) {
 	const maxRequestsPerMount = 40
 	for _, mounts := range []int{2, 16, 64} {
 		t.Run(fmt.Sprint(mounts), func(t *testing.T) {
-			if requests := appendAtOnce(t, mounts); requests > int64(mounts)*maxRequestsPerMount {
+			if requests := appendAtOnce(t, mounts, false); requests > int64(mounts)*maxRequestsPerMount {
 				t.Errorf("%d requests", requests)
 			}
 		})
 	}
+}
+
+func TestResentAppendsAreJoined(t *testing.T) {
+	appendAtOnce(t, 4, true)
 }

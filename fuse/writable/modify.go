@@ -160,7 +160,11 @@ func (f file) write(in *gofuse.WriteIn, data []byte, mayCatchUp bool) error {
 	f.detectLog(w, in, data)
 	f.setStake(w, author)
 	f.fs.nodes.updateContent(f.node, func(s *state) {
-		s.noteChange(off)
+		// An append that the previous daemon has applied must not count as overwriting its own bytes.
+		isRepeated := isAppend && kernel.IsResent(&in.InHeader) && off+int64(len(data)) == s.Size
+		if !isRepeated {
+			s.noteChange(off)
+		}
 		if off <= s.gapless {
 			s.gapless = max(s.gapless, off+int64(len(data)))
 		}
