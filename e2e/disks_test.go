@@ -262,12 +262,12 @@ func TestWarmUpStopsAtAReadOnlyDisk(t *testing.T) {
 		}
 		return nil
 	})
-	r, err := n.Run("warm", bucketURI+"d/")
+	r, err := n.Run("warm", bucketURI+"d/", "--parallel=4") // by default, all objects could start at once
 	must(t, remount())
 	output := r.Stdout + r.Stderr
 	namesCause := strings.Contains(output, "disk-failed") && strings.Contains(output, "is read-only")
 	if err == nil || !namesCause || strings.Contains(output, "no-space") {
 		t.Errorf("warm returned %v and printed %s", err, output)
 	}
-	wantOriginAtMost(t, c.Origin, sizeOf(objects)*3/4, "the downloads that had started")
+	wantOriginAtMost(t, c.Origin, sizeOf(objects)/2, "the downloads that had started")
 }
