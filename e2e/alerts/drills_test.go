@@ -271,7 +271,8 @@ var drills = map[string]drill{
 		},
 	},
 	"zone-cut-off": {
-		cluster: cluster.Options{Nodes: 2, Zones: []string{"a", "b"}, Flags: []string{"--origin-timeout=1m"}},
+		// The timeout outlasts the drill, so that no read fails.
+		cluster: cluster.Options{Nodes: 2, Zones: []string{"a", "b"}, Flags: []string{"--origin-timeout=5m"}},
 		fires:   []string{"CrossZoneTraffic warning", "OriginDown critical"},
 		mayFire: []string{"OriginErrors", "JobWaiting"},
 		names:   `cut off`,
