@@ -11,7 +11,7 @@ import (
 )
 
 // Version is the program version, set at link time.
-var Version = "0.8.0"
+var Version = "0.9.0"
 
 func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

@@ -13,7 +13,7 @@ import (
 )
 
 // Version is set by the linker.
-var Version = "0.8.0"
+var Version = "0.9.0"
 
 type options struct {
 	socket           string

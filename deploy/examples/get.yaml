@@ -8,7 +8,7 @@ spec:
   restartPolicy: Never
   initContainers:
     - name: get
-      image: ghcr.io/shardwell/shardwell:0.8.0
+      image: ghcr.io/shardwell/shardwell:0.9.0
       args: [get, "s3://datasets/imagenet", /scratch, --control-socket=/run/shardwell/control.sock]
       securityContext:
         runAsUser: 0

@@ -14,7 +14,7 @@ spec:
       volumeMounts:
         - {name: shared, mountPath: /shared}
     - name: shardwell
-      image: ghcr.io/shardwell/shardwell:0.8.0
+      image: ghcr.io/shardwell/shardwell:0.9.0
       # A native sidecar starts before the other containers and stops after them.
       restartPolicy: Always
       args:

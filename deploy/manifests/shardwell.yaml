@@ -20,7 +20,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
   annotations:
     helm.sh/resource-policy: keep
 ---
@@ -33,7 +33,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 spec:
   hard: {pods: 1G}
   scopeSelector:
@@ -48,7 +48,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -58,7 +58,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -68,7 +68,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 # Containers that call the API server mount the token explicitly.
 automountServiceAccountToken: false
 ---
@@ -80,7 +80,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 data:
   node.yaml: |
     # config
@@ -97,7 +97,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 provisioner: csi.shardwell.io
 volumeBindingMode: WaitForFirstConsumer
 allowVolumeExpansion: true
@@ -109,7 +109,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 provisioner: csi.shardwell.io
 volumeBindingMode: WaitForFirstConsumer
 allowVolumeExpansion: true
@@ -496,7 +496,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 rules:
   - {apiGroups: [shardwell.io], resources: [datasets], verbs: [get, list, watch]}
   - {apiGroups: [shardwell.io], resources: [datasets/status], verbs: [update]}
@@ -510,7 +510,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 rules:
   - {apiGroups: [shardwell.io], resources: [datasets], verbs: [get]}
   - {apiGroups: [""], resources: [persistentvolumes], verbs: [get, list, watch, create, patch, delete]}
@@ -529,7 +529,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 rules:
   # Report unhealthy volumes to their Pods.
   - apiGroups: [""]
@@ -552,7 +552,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     rbac.authorization.k8s.io/aggregate-to-view: "true"
 rules:
   - {apiGroups: [shardwell.io], resources: [datasets], verbs: [get, list, watch]}
@@ -565,7 +565,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     rbac.authorization.k8s.io/aggregate-to-edit: "true"
 rules:
   - {apiGroups: [shardwell.io], resources: [datasets], verbs: [create, update, patch, delete, deletecollection]}
@@ -577,7 +577,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: shardwell-controller}
 subjects:
   - {kind: ServiceAccount, name: shardwell-controller, namespace: shardwell}
@@ -589,7 +589,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: ClusterRole, name: shardwell-volumes}
 subjects:
   - {kind: ServiceAccount, name: shardwell-volumes, namespace: shardwell}
@@ -601,7 +601,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: ClusterRole
@@ -620,7 +620,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 rules:
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
   - {apiGroups: [""], resources: [events], verbs: [create, patch]}
@@ -634,7 +634,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 rules:
   - {apiGroups: [coordination.k8s.io], resources: [leases], verbs: [get, create, update]}
   - {apiGroups: [""], resources: [events], verbs: [create, patch]}
@@ -647,7 +647,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 rules:
   - {apiGroups: [""], resources: [configmaps], verbs: [get, list, create, update, delete]}
 ---
@@ -659,7 +659,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: shardwell-controller}
 subjects:
   - {kind: ServiceAccount, name: shardwell-controller, namespace: shardwell}
@@ -672,7 +672,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: shardwell-volumes}
 subjects:
   - {kind: ServiceAccount, name: shardwell-volumes, namespace: shardwell}
@@ -685,7 +685,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: shardwell-records}
 subjects:
   - {kind: ServiceAccount, name: shardwell-volumes, namespace: shardwell}
@@ -699,7 +699,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/component: node
 spec:
   clusterIP: None
@@ -722,7 +722,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/component: node
 spec:
   selector:
@@ -781,7 +781,7 @@ spec:
         runAsGroup: 0
       initContainers:
         - name: labels
-          image: ghcr.io/shardwell/shardwell:0.8.0
+          image: ghcr.io/shardwell/shardwell:0.9.0
           imagePullPolicy: IfNotPresent
           args:
             - kubernetes
@@ -815,7 +815,7 @@ spec:
               readOnly: true
       containers:
         - name: node
-          image: ghcr.io/shardwell/shardwell:0.8.0
+          image: ghcr.io/shardwell/shardwell:0.9.0
           imagePullPolicy: IfNotPresent
           args:
             - node
@@ -874,7 +874,7 @@ spec:
             - {name: keyring, mountPath: /etc/shardwell/keyring, readOnly: true}
             - {name: effective, mountPath: /etc/shardwell/effective, readOnly: true}
         - name: csi
-          image: ghcr.io/shardwell/shardwell:0.8.0
+          image: ghcr.io/shardwell/shardwell:0.9.0
           imagePullPolicy: IfNotPresent
           args:
             - csi
@@ -951,7 +951,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/component: keeper
 spec:
   selector:
@@ -1002,7 +1002,7 @@ spec:
         runAsGroup: 0
       containers:
         - name: keeper
-          image: ghcr.io/shardwell/shardwell:0.8.0
+          image: ghcr.io/shardwell/shardwell:0.9.0
           imagePullPolicy: IfNotPresent
           command: [/usr/bin/shardwell-keeper]
           args:
@@ -1035,7 +1035,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/component: controller
 spec:
   replicas: 1
@@ -1051,7 +1051,7 @@ spec:
         app.kubernetes.io/instance: shardwell
         app.kubernetes.io/component: controller
       annotations:
-        checksum/config: 1f015b5aa0e6dbf980b9c140d8001682b9e173ed3e02d8e1ee1ea70538fca49b
+        checksum/config: 5c9dee8953307eba802c767112d9c8ae8960f173d4dd9da2f2c3db84f6b02c13
     spec:
       serviceAccountName: shardwell-controller
       enableServiceLinks: false
@@ -1060,7 +1060,7 @@ spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532}
       containers:
         - name: controller
-          image: ghcr.io/shardwell/shardwell:0.8.0
+          image: ghcr.io/shardwell/shardwell:0.9.0
           imagePullPolicy: IfNotPresent
           command: [/usr/bin/shardwell-controller]
           args:
@@ -1116,7 +1116,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     app.kubernetes.io/component: volumes
 spec:
   replicas: 1
@@ -1132,7 +1132,7 @@ spec:
         app.kubernetes.io/instance: shardwell
         app.kubernetes.io/component: volumes
       annotations:
-        checksum/config: 1f015b5aa0e6dbf980b9c140d8001682b9e173ed3e02d8e1ee1ea70538fca49b
+        checksum/config: 5c9dee8953307eba802c767112d9c8ae8960f173d4dd9da2f2c3db84f6b02c13
     spec:
       serviceAccountName: shardwell-volumes
       enableServiceLinks: false
@@ -1141,7 +1141,7 @@ spec:
       securityContext: {runAsNonRoot: true, runAsUser: 65532, runAsGroup: 65532, fsGroup: 65532}
       containers:
         - name: csi-controller
-          image: ghcr.io/shardwell/shardwell:0.8.0
+          image: ghcr.io/shardwell/shardwell:0.9.0
           imagePullPolicy: IfNotPresent
           command: [/usr/bin/shardwell-controller]
           args:
@@ -1224,7 +1224,7 @@ metadata:
   labels:
     app.kubernetes.io/name: shardwell
     app.kubernetes.io/instance: shardwell
-    app.kubernetes.io/version: "0.8.0"
+    app.kubernetes.io/version: "0.9.0"
     # The driver authorizes each inline volume, so OpenShift may let restricted Pods use them.
     security.openshift.io/csi-ephemeral-volume-profile: restricted
 spec:

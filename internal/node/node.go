@@ -46,7 +46,7 @@ import (
 )
 
 // Version is the program version, set at link time.
-var Version = "0.8.0"
+var Version = "0.9.0"
 
 // A Node is one member of a cluster.
 type Node struct {

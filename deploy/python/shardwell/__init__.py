@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from ._stages import stage as stage
 
 __all__ = ["prefetch", "plan", "ahead", "plans", "expand"]
-__version__ = "0.8.0"
+__version__ = "0.9.0"
 
 # Must match the daemon's plan ioctl: _IOW('S', 0x50, char[8191]).
 _PLAN_BYTES = 8191
