@@ -64,11 +64,14 @@ spec:
             allowPrivilegeEscalation: false
             capabilities: {drop: [ALL]}
           volumeMounts:
+            - {name: package, mountPath: /code/shardwell, readOnly: true}
             - {name: code, mountPath: /code/shardwell/trial, readOnly: true}
             - {name: data, mountPath: /data, readOnly: true}
             - {name: scratch, mountPath: /scratch}
             - {name: tmp, mountPath: /tmp}
       volumes:
+        - name: package
+          configMap: {name: trial-package}
         - name: code
           configMap: {name: trial}
         - name: data  # needs a rule in the chart's csi.config.allowNodeIdentity

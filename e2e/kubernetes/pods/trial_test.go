@@ -14,9 +14,10 @@ import (
 func TestTrial(t *testing.T) {
 	const ns = "default"
 	shards := put(t, "trial", 16, 2_000_000)
-	code := filepath.Join(env.tools.Root, "deploy/python/shardwell/trial")
-	kubectl(t, "-n", ns, "create", "configmap", "trial", "--from-file="+code)
-	t.Cleanup(func() { kubectl(t, "-n", ns, "delete", "configmap,secret", "trial") })
+	code := filepath.Join(env.tools.Root, "deploy/python/shardwell")
+	kubectl(t, "-n", ns, "create", "configmap", "trial", "--from-file="+code+"/trial")
+	kubectl(t, "-n", ns, "create", "configmap", "trial-package", "--from-file="+code)
+	t.Cleanup(func() { kubectl(t, "-n", ns, "delete", "configmap/trial", "configmap/trial-package", "secret/trial") })
 	kubectl(t, "-n", ns, "create", "secret", "generic", "trial", "--from-literal=AWS_ENDPOINT_URL="+env.origin.Endpoint(),
 		"--from-literal=AWS_ACCESS_KEY_ID="+env.origin.AccessKey, "--from-literal=AWS_SECRET_ACCESS_KEY="+env.origin.SecretKey)
 	apply(t, strings.NewReplacer(
