@@ -48,25 +48,17 @@ func TestSmallFilesWithSecret(t *testing.T) {
 		if want := (1 - epoch) * len(f); gets > want {
 			t.Errorf("%d GET requests, want %d; repeated: %q", gets, want, requests("small").Twice())
 		}
+		if heads := len(all.Of(origin.OpHead)); heads < len(f) {
+			t.Errorf("%d HEAD requests have authorized %d files", heads, len(f))
+		}
 		others := sent.Where(func(r origin.Request) bool { return r.Op != origin.OpGet })
-		if limit := len(f)/10 + spotChecksDuring(sent); len(others) > limit {
+		if limit := len(f) + len(f)/10; len(others) > limit {
 			t.Errorf("%d other requests, want at most %d", len(others), limit)
 			for _, r := range others {
 				t.Logf("after %v: %s %s by %s: %d", r.At.Sub(start), r.Op, r.Key, r.Client, r.Status)
 			}
 		}
 	}
-}
-
-// spotChecksDuring returns how many HEAD requests the spot checks of a mount send between the first and the last of rs.
-// They depend on the time and not on the number of files, and the suite's short authTtl makes them 90 a minute.
-func spotChecksDuring(rs origin.Requests) int {
-	const filesPerCheck = 3
-	const interval = 2 * time.Second // two thirds of authTtl
-	if len(rs) == 0 {
-		return 0
-	}
-	return filesPerCheck * int(rs[len(rs)-1].At.Sub(rs[0].At)/interval)
 }
 
 // Invalid keys produce an event. The Pod starts once they are fixed.
